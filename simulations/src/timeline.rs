@@ -10,6 +10,7 @@
 
 use crate::coverage::{Case, Coverage, Subject};
 use crate::invariants::Assignment;
+use crate::run::CLIENTS;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -69,6 +70,14 @@ struct State {
     packets: u64,
     coverage: Coverage,
     assignments: Vec<Assignment>,
+}
+
+impl State {
+    /// Returns the name of the host that is running.
+    fn host(&self) -> Option<&str> {
+        let index = usize::try_from(*self.entered.last()?).ok()? - 1;
+        self.names.get(index).map(String::as_str)
+    }
 }
 
 impl Timeline {
@@ -221,7 +230,13 @@ impl Subscriber for Timeline {
         if event.metadata().target() == POSITIONS_TARGET {
             let mut assignment = Assignment::default();
             event.record(&mut assignment);
-            return self.inner.state.lock().assignments.push(assignment);
+            let mut state = self.inner.state.lock();
+            // The nodes on this host are strays. Copies of a majority form a separate cluster, whose
+            // queues have the same ids but their own logs.
+            if state.host() != Some(CLIENTS) {
+                state.assignments.push(assignment);
+            }
+            return;
         }
         let at = Duration::from_millis(self.inner.clock_ms.load(Ordering::Relaxed));
         let mut text = TextVisitor::default();
@@ -260,13 +275,7 @@ impl Subscriber for Timeline {
         if self.inner.detail == Detail::Last && is_routine() {
             return;
         }
-        let source = {
-            let state = self.inner.state.lock();
-            state
-                .entered
-                .last()
-                .and_then(|id| state.names.get(usize::try_from(*id).ok()? - 1).cloned())
-        };
+        let source = self.inner.state.lock().host().map(str::to_owned);
         self.inner.add(at, source.as_deref().unwrap_or("-"), text.0);
     }
 
@@ -343,5 +352,24 @@ impl TextVisitor {
             "message" | "name" => write!(self.0, "{value}"),
             name => write!(self.0, " {name}={value}"),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_of_strays_are_not_collected() {
+        let timeline = Timeline::new(Detail::Last);
+        tracing::subscriber::with_default(timeline.clone(), || {
+            for (host, digest) in [("n1", 1_u64), (CLIENTS, 2), ("n2", 3)] {
+                let _host = tracing::info_span!(target: "turmoil", "node", name = host).entered();
+                tracing::trace!(target: POSITIONS_TARGET, digest);
+            }
+        });
+        let assignments = timeline.take_assignments();
+        let digests = Vec::from_iter(assignments.iter().map(|assignment| assignment.digest));
+        assert_eq!(digests, [1, 3]);
     }
 }

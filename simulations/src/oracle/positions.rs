@@ -8,7 +8,9 @@ impl Oracle {
     /// deliveries that were lost.
     pub(crate) fn observe_positions(&self) {
         let assignments = self.inner.timeline.take_assignments();
-        if self.state().messages.has_losses() {
+        // A cluster that has lost committed entries gives their positions to new messages.
+        let is_forced = self.state().forced_recovery.has_happened();
+        if is_forced || self.state().messages.has_losses() {
             return;
         }
         for assignment in assignments {

@@ -62,6 +62,11 @@ impl ForcedRecovery {
         });
     }
 
+    /// Returns whether a node has forced a new cluster.
+    pub(crate) fn has_happened(&self) -> bool {
+        self.recovery.is_some()
+    }
+
     /// Checks a node that may route as a member of `cluster`.
     pub(crate) fn check_routing(&self, node: &str, cluster: Option<u128>) -> Result<(), String> {
         match &self.recovery {
