@@ -17,7 +17,7 @@ use crate::certificates::Certificates;
 use crate::faults::Fault;
 use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
-use crate::oracle::Oracle;
+use crate::oracle::{Oracle, Phase};
 use crate::run::{TICK, shard_probe};
 use network::HostNetwork;
 use node_task::NodeTask;
@@ -517,13 +517,19 @@ impl Cluster {
         // The operating system would have closed the previous process's sockets.
         self.inner.networks[number].close_all();
         self.force_if_requested(number, oracle).await?;
+        let mut config = self.config(number, start);
+        if oracle.phase() > Phase::Forming && self.disk(number).used_bytes() == 0 {
+            // This process replays the whole metadata log. With an extreme limit, hundreds of those entries
+            // would be large, and their simulated durations alone would exceed the time for a recovery.
+            config.settings.entry_records_max = warren_node::Settings::default().entry_records_max;
+        }
         let (storage, network) = (
             Arc::new(self.disk(number).open()),
             Arc::new(self.inner.networks[number].clone()),
         );
         start_clock_drift(self.inner.options.machines[number].drift);
         let node = Node::start(
-            self.config(number, start),
+            config,
             storage.clone(),
             network,
             warren_node::Runtimes::current(self.inner.options.machines[number].threads),
