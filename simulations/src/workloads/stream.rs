@@ -8,6 +8,7 @@ use crate::cluster::node_task::run_on;
 use crate::invariants::{StreamModel, StreamReading};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use warren_amqp091::OwnedTable;
 use warren_model::QueueRef;
 use warren_model::stream::{Amqp10Entry, StreamStart};
@@ -81,7 +82,8 @@ pub(super) async fn append_and_read(
     let (to_write, to_read) = (name.clone(), name.clone());
     let (appended, reading) = futures::join!(
         run_on(&ctx.cluster, writer, move |node| append(
-            open(&node, &to_write),
+            node,
+            &to_write,
             first..end
         )),
         run_on(&ctx.cluster, reader, move |node| read(
@@ -165,11 +167,14 @@ pub(super) fn open(node: &Node, name: &str) -> Option<(StreamSession, QueueRef)>
     Some((node.streams().session(), stream))
 }
 
-pub(super) async fn append(
-    opened: Option<(StreamSession, QueueRef)>,
+/// Appends once the node has its lease, as the protocols do. A process on a stale volume never gets one.
+/// Its incarnation may be used again, and its batches would make those of that process look like repeats.
+pub(super) fn append(
+    node: Arc<Node>,
+    name: &str,
     numbers: Range<u64>,
-) -> Option<()> {
-    let ((session, stream), mut entries) = (opened?, StreamAppend::default());
+) -> impl Future<Output = Option<()>> + use<> {
+    let (opened, mut entries) = (open(&node, name), StreamAppend::default());
     for number in numbers {
         entries.push(&Amqp10Entry {
             data: &contents(number),
@@ -177,8 +182,15 @@ pub(super) async fn append(
             ..Amqp10Entry::default()
         });
     }
-    let refused = session.append(stream, entries).await.ok()?;
-    refused.is_empty().then_some(())
+    async move {
+        let (session, stream) = opened?;
+        node.metadata()
+            .wait_routable(Duration::MAX)
+            .await
+            .then_some(())?;
+        let refused = session.append(stream, entries).await.ok()?;
+        refused.is_empty().then_some(())
+    }
 }
 
 async fn read(

@@ -58,7 +58,7 @@ async fn append_and_back_up(
         let name = name.clone();
         async move {
             for number in first..end {
-                append(open(&node, &name), number..number + 1).await?;
+                append(node.clone(), &name, number..number + 1).await?;
             }
             Some(())
         }
