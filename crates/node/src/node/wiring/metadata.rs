@@ -346,7 +346,9 @@ mod tests {
     use warren_queue::discard::DiscardReason;
     use warren_routing::ApplyOutput;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    // One thread, because a node applies no entry while it installs a snapshot. On a second thread,
+    // a closed user's deletion of its queue could overtake the loss.
+    #[tokio::test]
     async fn snapshot_without_temporary_queue_closes_its_users_and_counts_its_messages() {
         let node = start().await;
         let mut users = Vec::new();
