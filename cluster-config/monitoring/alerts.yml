@@ -3,13 +3,17 @@
 #
 # They read only /metrics, so that a job for /metrics/per-object raises no second alert: queue=""
 # selects a node's total, and warren_links exists on no other route.
+#
+# The Prometheus Operator gives all endpoints of a ServiceMonitor the same job and instance, so joins
+# also match `endpoint`. Alerts about a cluster keep `namespace`, by which an AlertmanagerConfig
+# selects its alerts.
 
 groups:
   - name: warren
     rules:
       # A target counts as a Warren node if it has reported Warren's metrics in the last week.
       - alert: WarrenNodeDown
-        expr: up == 0 and on (job, instance) last_over_time(warren_links[7d])
+        expr: up == 0 and on (job, instance, endpoint) last_over_time(warren_links[7d])
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -30,9 +34,9 @@ groups:
       - alert: WarrenClusterDown
         expr: |
           group by (namespace, rabbitmq_cluster, rabbitmq_cluster_permanent_id) (
-            last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d]) and on (job, instance) last_over_time(warren_links[7d])
+            last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d]) and on (job, instance, endpoint) last_over_time(warren_links[7d])
           )
-          unless on (rabbitmq_cluster_permanent_id) (last_over_time(rabbitmq_identity_info[7d]) and on (job, instance) warren_links)
+          unless on (rabbitmq_cluster_permanent_id) (last_over_time(rabbitmq_identity_info[7d]) and on (job, instance, endpoint) warren_links)
           or on () absent(warren_links)
         for: 1m
         labels: {severity: critical}
@@ -49,7 +53,9 @@ groups:
           description: "The node cannot reach a majority or has not caught up, so it refuses publishes. Check the warren_links metric and UDP connectivity between the nodes."
 
       - alert: WarrenNoLeader
-        expr: sum by (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (warren_raft_is_leader * on (job, instance) group_left (rabbitmq_cluster, rabbitmq_cluster_permanent_id) rabbitmq_identity_info{rabbitmq_endpoint="aggregated"}) < 1
+        expr: |
+          group by (namespace, rabbitmq_cluster, rabbitmq_cluster_permanent_id) (rabbitmq_identity_info and on (job, instance, endpoint) warren_raft_is_leader)
+          unless on (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (rabbitmq_identity_info and on (job, instance, endpoint) warren_raft_is_leader == 1)
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -154,14 +160,14 @@ groups:
           description: "Do not stop any more nodes. Restart the nodes that are down."
 
       - alert: WarrenMemoryAlarm
-        expr: rabbitmq_alarms_memory_used_watermark > 0 and on (job, instance) warren_links
+        expr: rabbitmq_alarms_memory_used_watermark > 0 and on (job, instance, endpoint) warren_links
         labels: {severity: critical}
         annotations:
           summary: "Memory alarm on {{ $labels.instance }}: the virtual hosts that hold most of it are blocked on all nodes"
           description: "Messages use too much memory because consumers are slow or missing. Run `warrenctl queue list --sort=-messages` to find the longest queues."
 
       - alert: WarrenDiskAlarm
-        expr: rabbitmq_alarms_free_disk_space_watermark > 0 and on (job, instance) warren_links
+        expr: rabbitmq_alarms_free_disk_space_watermark > 0 and on (job, instance, endpoint) warren_links
         labels: {severity: critical}
         annotations:
           summary: "Disk alarm on {{ $labels.instance }}: it stores no more messages"
@@ -170,7 +176,7 @@ groups:
       # The prediction applies only after 30 minutes of data, because disk usage grows fastest on a
       # new node.
       - alert: WarrenDiskSoonFull
-        expr: (rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)) and on (job, instance) warren_links
+        expr: (rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)) and on (job, instance, endpoint) warren_links
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -200,7 +206,7 @@ groups:
           description: "The node ignores its clock for TTLs, delays and retention. Synchronize it before a majority of the clocks is wrong."
 
       - alert: WarrenFileDescriptorsScarce
-        expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds and on (job, instance) warren_links
+        expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds and on (job, instance, endpoint) warren_links
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -257,11 +263,12 @@ groups:
       # covers a new follower's first report, which is zero.
       - alert: WarrenBackupStale
         expr: |
+          group by (namespace, rabbitmq_cluster, rabbitmq_cluster_permanent_id) (rabbitmq_identity_info)
+          and on (rabbitmq_cluster, rabbitmq_cluster_permanent_id)
           time() - max by (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (
             last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d])
-            * on (job, instance) group_left () max by (job, instance) (max_over_time(warren_backup_stored_timestamp_seconds[7d]))
+            * on (job, instance, endpoint) group_left () max by (job, instance, endpoint) (max_over_time(warren_backup_stored_timestamp_seconds[7d]))
           ) > 120
-          and on (rabbitmq_cluster, rabbitmq_cluster_permanent_id) rabbitmq_identity_info
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -269,7 +276,7 @@ groups:
           description: "Check that the follower runs, and see its log. If queues are unavailable, `warrenctl doctor` names them. If you have retired the backup, silence this alert for a week."
 
       - alert: WarrenUnroutable
-        expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0 and on (job, instance) warren_links
+        expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0 and on (job, instance, endpoint) warren_links
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -277,7 +284,7 @@ groups:
           description: "Unroutable messages are dropped. Run `warrenctl routing explain EXCHANGE KEY` to see why no binding matches."
 
       - alert: WarrenConnectionChurn
-        expr: rate(rabbitmq_connections_opened_total[5m]) > 20 and on (job, instance) warren_links
+        expr: rate(rabbitmq_connections_opened_total[5m]) > 20 and on (job, instance, endpoint) warren_links
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -26,12 +26,12 @@ def member(instance: str, cluster: str, values: str) -> dict[str, str]:
     return {f"warren_links{{{target}}}": values, f'rabbitmq_identity_info{{{target}, rabbitmq_cluster_permanent_id="{cluster}"}}': values}
 
 
-def check(directory: Path, series: dict[str, str], firing: set[tuple[str, str]], has_other_cluster: bool = True) -> None:
-    """Asserts which alerts fire for which instances after ten minutes of the given series."""
+def check(directory: Path, series: dict[str, str], firing: set[tuple[str, str]], has_other_cluster: bool = True, label: str = "instance") -> None:
+    """Asserts which alerts fire with which values of `label` after ten minutes of the given series."""
     if has_other_cluster:
         series = series | member("healthy", "other", "1x11")
-    samples = [{"labels": f'{{alertname="{alert}", instance="{instance}"}}'.replace(', instance=""', ""), "value": 1} for alert, instance in firing]
-    query = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+    samples = [{"labels": f'{{alertname="{alert}", {label}="{value}"}}'.replace(f', {label}=""', ""), "value": 1} for alert, value in firing]
+    query = f'count by (alertname, {label}) (ALERTS{{alertstate="firing"}})'
     test = {
         "interval": "1m",
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
@@ -173,13 +173,35 @@ def test_stale_backup_alerts(tmp_path: Path, reports: dict[str, str], is_stale: 
     check(tmp_path, series, {("WarrenBackupStale", "")} if is_stale else set())
 
 
-def test_per_object_job_raises_no_second_alert(tmp_path: Path) -> None:
+def test_failed_scrape_of_second_endpoint_is_no_node_failure(tmp_path: Path) -> None:
+    series = {}
+    for instance, is_up, links in [("healthy-pod", "1x11", "2x11"), ("stopped-pod", "1 0x10", "2 stale")]:
+        target = f'job="warren-nodes", instance="{instance}"'
+        series[f'up{{{target}, endpoint="metrics"}}'] = is_up
+        series[f'up{{{target}, endpoint="queues"}}'] = "0x11"
+        series[f'warren_links{{{target}, endpoint="metrics"}}'] = links
+    check(tmp_path, series, {("WarrenNodeDown", "stopped-pod")})
+
+
+def test_alerts_about_a_cluster_keep_its_namespace(tmp_path: Path) -> None:
+    series = {}
+    # The second cluster spans two namespaces, and only one of them has the leader and the follower.
+    for namespace, cluster, leads, stored in [("shop", "a", 0, "0x11"), ("east", "b", 1, "0+60x11"), ("west", "b", 0, "_")]:
+        target = f'job="warren-nodes", instance="{namespace}/warren-0", namespace="{namespace}", endpoint="http"'
+        series[f'rabbitmq_identity_info{{{target}, rabbitmq_cluster_permanent_id="{cluster}", rabbitmq_endpoint="aggregated"}}'] = "1x11"
+        series[f"warren_raft_is_leader{{{target}}}"] = f"{leads}x11"
+        series[f"warren_backup_stored_timestamp_seconds{{{target}}}"] = stored
+    check(tmp_path, series, {("WarrenNoLeader", "shop"), ("WarrenBackupStale", "shop")}, label="namespace")
+
+
+@pytest.mark.parametrize("per_object", ['job="queues"', 'job="mq", endpoint="queues"'])
+def test_per_object_job_raises_no_second_alert(tmp_path: Path, per_object: str) -> None:
     series = {'warren_links{job="mq", instance="a"}': "2x11"}
     of_queues = {"oldest_message_age_seconds": 4000, "messages_parked": 1, "messages_dead_lettering": 1}
     of_node = {"alarms_memory_used_watermark": 1, "alarms_free_disk_space_watermark": 1, "process_open_fds": 9, "process_max_fds": 10,
                "disk_space_available_bytes": 1, "disk_space_available_limit_bytes": 2}
-    for job, queue in [("mq", ""), ("queues", ', queue="orders"')]:
-        target = f'job="{job}", instance="a"'
+    for job, queue in [('job="mq"', ""), (per_object, ', queue="orders"')]:
+        target = f'{job}, instance="a"'
         series |= {f"warren_queue_{name}{{{target}{queue}}}": f"{value}x11" for name, value in of_queues.items()}
         series |= {f"rabbitmq_{name}{{{target}}}": f"{value}x11" for name, value in of_node.items()}
     alerts = ["OldMessages", "ParkedMessages", "DeadLettersStuck", "MemoryAlarm", "DiskAlarm", "DiskSoonFull", "FileDescriptorsScarce"]
