@@ -13,6 +13,10 @@
 //! 3. When the MTU falls, the reductions since the last delivery of a large packet are undone. Those
 //!    packets were lost because of their size, and say nothing about the path's capacity.
 //!
+//! The rules make disconnects on a saturated path rarer, but do not rule them out. The tests in
+//! `tests/transport/bottleneck` simulate such paths. A longer idle timeout would slow every failover,
+//! and a window that is limited by delay gives uneven shares.
+//!
 //! # Cost
 //! A path without losses or long queues only updates counters and reads the clock. Congestion can make quinn
 //! lower the MTU by mistake. Rule 3 then restores too large a window, until the next loss.

@@ -8,6 +8,9 @@
 //! counts and discards it. Beacons are not authenticated, so QUIC's own idle timeout remains, as a
 //! longer limit for a link that carries nothing else.
 //!
+//! quinn's backoff leaves only about three loss probes before the idle timeout. Copies of them do not
+//! help, because QUIC ignores duplicates. A slower growth of the window costs throughput on lossy paths.
+//!
 //! # Cost
 //! Each send looks up its destination. Each link reads its statistics once per keep-alive interval.
 
