@@ -25,7 +25,7 @@ pub use apply::STALE_PLAN;
 pub use clients::{QueueLifetime, dependent_exchanges, is_subscription_queue};
 pub use forecast::{KeyDestinations, RoutingForecast};
 pub use references::Reference;
-pub use removals::{KeepReason, Prune, is_link_internal};
+pub use removals::{KeepReason, Prune, Purpose};
 
 use crate::changes::{Change, LogLimits};
 use crate::policy::CompiledPolicy;

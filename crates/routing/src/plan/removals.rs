@@ -7,16 +7,15 @@
 use super::CHUNK_SIZE;
 use super::clients::{QueueLifetime, dependent_exchanges};
 use super::references::{Reference, References};
+use crate::arguments::as_text;
 use crate::policy::federates;
 use crate::{BindingCopy, Pattern, Table, arguments, check_exchange_deletion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Policy};
+use warren_model::queue_settings::RESTORED_COPY;
 use warren_model::topology::TopologyChange;
 use warren_model::{Definition, QueueId};
-
-/// The argument that marks the queues and exchanges that a federation link declares upstream.
-const LINK_MARKER: &str = "x-internal-purpose";
 
 /// The scope of pruning.
 #[derive(Debug, Default)]
@@ -48,15 +47,58 @@ pub enum KeepReason {
     /// pattern.
     #[error("it continues a binding from '{0}', which matches a keep pattern")]
     Continuation(String),
-    /// It belongs to a link.
-    #[error("a shovel, a federation link or a migration uses it")]
-    Link,
+    /// A feature of the broker has declared it, or uses it.
+    #[error("{0}")]
+    Purpose(Purpose),
     /// It is an end of one of the file's bindings.
     #[error("a binding in the file needs it")]
     ListedBinding,
     /// It is the source of a binding to this destination, which is spared.
     #[error("'{0}' is bound to it, and is not pruned")]
     SparedBinding(String),
+}
+
+/// The feature to which an object belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Purpose {
+    /// It is an end of a shovel, or holds a shovel's backlog.
+    #[error("a shovel uses it")]
+    Shovel,
+    /// A federation link has declared it upstream, or it is a policy that federates.
+    #[error("federation uses it")]
+    Federation,
+    /// It is a queue that is being migrated from RabbitMQ.
+    #[error("a migration uses it")]
+    Migration,
+    /// It is a queue that a restore has created under another name.
+    #[error("it is a restored copy of a queue")]
+    RestoredCopy,
+    /// Its argument `x-internal-purpose` has another value.
+    #[error("it has the argument x-internal-purpose")]
+    Other,
+}
+
+impl Purpose {
+    /// Returns the purpose with which the arguments of a queue or an exchange mark it.
+    pub fn of(definition: &Definition) -> Option<Self> {
+        let (Definition::Queue(DeclareQueue { arguments, .. })
+        | Definition::Exchange(DeclareExchange { arguments, .. })) = definition
+        else {
+            return None;
+        };
+        Self::in_arguments(arguments)
+    }
+
+    fn in_arguments(raw: &[u8]) -> Option<Self> {
+        let (name, restored_copy) = RESTORED_COPY;
+        let value = arguments::parse(raw).ok()?.get(name)?;
+        Some(match as_text(&value) {
+            Some(b"shovel") => Self::Shovel,
+            Some(b"federation") => Self::Federation,
+            Some(text) if text == restored_copy.as_bytes() => Self::RestoredCopy,
+            Some(_) | None => Self::Other,
+        })
+    }
 }
 
 /// A queue or an exchange of the virtual host.
@@ -74,15 +116,7 @@ enum Owner {
     Client,
     /// The queue's `x-expires`.
     Expiry,
-    Link,
-}
-
-/// Returns whether a federation link has declared this queue or exchange for its own use.
-pub fn is_link_internal(definition: &Definition) -> bool {
-    matches!(definition,
-        Definition::Queue(DeclareQueue { arguments, .. })
-        | Definition::Exchange(DeclareExchange { arguments, .. })
-            if has_argument(arguments, LINK_MARKER))
+    Feature(Purpose),
 }
 
 /// The objects that pruning keeps although the file lacks them.
@@ -139,7 +173,7 @@ impl Prune {
                 _ if protected.contains(&end) => Some(KeepReason::Pattern),
                 Owner::Client => Some(KeepReason::Client),
                 Owner::Expiry => Some(KeepReason::Expires),
-                Owner::Link => Some(KeepReason::Link),
+                Owner::Feature(purpose) => Some(KeepReason::Purpose(purpose)),
                 Owner::Operator => bindings.needed.remove(&end),
             };
             match reason {
@@ -187,7 +221,7 @@ impl Prune {
         let dependent = dependent_exchanges(&temporary, unlisted.chain(in_file.map(Binding::ends)));
         for (end, object) in objects {
             if object.owner == Owner::Operator && self.link_ends.contains(end) {
-                object.owner = Owner::Link;
+                object.owner = Owner::Feature(Purpose::Shovel);
             } else if object.owner == Owner::Operator && dependent.contains(end) {
                 object.owner = Owner::Client;
             }
@@ -212,7 +246,10 @@ impl Prune {
             if self.keeps(&policy.name) {
                 kept.push((Definition::Policy(policy), KeepReason::Pattern));
             } else if federates(&policy) {
-                kept.push((Definition::Policy(policy), KeepReason::Link));
+                kept.push((
+                    Definition::Policy(policy),
+                    KeepReason::Purpose(Purpose::Federation),
+                ));
             } else {
                 change.remove.push(Definition::Policy(policy));
             }
@@ -318,8 +355,10 @@ fn copy_queues(table: &Table, vhost: &str, after: Option<&str>) -> Vec<(Destinat
         let lifetime = QueueLifetime::of(&queue);
         let owner = if lifetime.belongs_to_client() {
             Owner::Client
-        } else if has_argument(view.arguments, LINK_MARKER) || table.is_migrating(&view) {
-            Owner::Link
+        } else if let Some(purpose) = Purpose::in_arguments(view.arguments) {
+            Owner::Feature(purpose)
+        } else if table.is_migrating(&view) {
+            Owner::Feature(Purpose::Migration)
         } else if lifetime.expires {
             Owner::Expiry
         } else {
@@ -341,10 +380,8 @@ fn copy_exchanges(table: &Table, vhost: &str, after: Option<&str>) -> Vec<(Desti
         let name = Destination::Exchange(view.name.to_owned());
         let owner = if check_exchange_deletion(vhost, view.name).is_err() {
             Owner::Broker
-        } else if has_argument(view.arguments, LINK_MARKER) {
-            Owner::Link
         } else {
-            Owner::Operator
+            Purpose::in_arguments(view.arguments).map_or(Owner::Operator, Owner::Feature)
         };
         let object = Existing {
             definition: table.end_definition(vhost, &name)?,
@@ -354,8 +391,4 @@ fn copy_exchanges(table: &Table, vhost: &str, after: Option<&str>) -> Vec<(Desti
         Some((name, object))
     });
     copies.take(CHUNK_SIZE).collect()
-}
-
-fn has_argument(raw: &[u8], name: &str) -> bool {
-    arguments::parse(raw).is_ok_and(|table| table.get(name).is_some())
 }

@@ -17,7 +17,9 @@ use warren_model::command::{
 use warren_model::topology::TopologyChange;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_routing::Pattern;
-use warren_routing::plan::{KeepReason, PlanError, Prune, STALE_PLAN, TopologyPlan, plan_topology};
+use warren_routing::plan::{
+    KeepReason, PlanError, Prune, Purpose, STALE_PLAN, TopologyPlan, plan_topology,
+};
 
 fn plan(world: &RecordedTable, file: &[Definition], prune: Option<&Prune>) -> TopologyPlan {
     plan_topology(|| &world.table, "/", file, prune).unwrap()
@@ -301,11 +303,11 @@ fn pruning_spares_temporary_queues_links_and_other_teams() {
             KeepReason::Client,
             KeepReason::Client,
             KeepReason::Expires,
-            KeepReason::Link,
-            KeepReason::Link,
+            KeepReason::Purpose(Purpose::Shovel),
+            KeepReason::Purpose(Purpose::Federation),
             KeepReason::Client,
             KeepReason::SparedBinding("a.auto".into()),
-            KeepReason::Link
+            KeepReason::Purpose(Purpose::Federation)
         ]
     );
 }

@@ -22,7 +22,7 @@ use warren_model::author::policy_key;
 use warren_model::command::Destination;
 use warren_model::{Definition, Refusal, SessionId};
 use warren_node::Node;
-use warren_routing::plan::is_link_internal;
+use warren_routing::plan::Purpose;
 
 /// The lists in which RabbitMQ's export of a virtual host describes the virtual host itself.
 const VHOST_LISTS: [&str; 2] = ["limits", "tags"];
@@ -179,11 +179,11 @@ impl TopologyFile {
         {
             return Ok(());
         }
-        if is_link_internal(&definition) {
+        if let Some(purpose) = Purpose::of(&definition) {
             self.link_objects.extend(definition.as_destination());
             self.leave_out(
                 definition.to_string(),
-                "a federation link manages it and its bindings",
+                &format!("{purpose}, so its bindings are left out too"),
             );
         } else if !is_built_in(&definition) {
             self.definitions.push(definition);
