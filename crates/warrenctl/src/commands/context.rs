@@ -147,9 +147,13 @@ impl Context {
     }
 
     /// Formats a table. The default format omits the columns in `wide_only` and shortens long
-    /// cells. With `--quiet` it does neither, because a script may read the fields by position.
+    /// cells. With `--quiet` it does neither and adds no units, because a script may read the fields
+    /// by position.
     pub fn table(&self, columns: &[&str], wide_only: &[&str], rows: &[Value]) -> String {
-        if self.format != Format::Table || self.quiet {
+        if self.quiet {
+            return Table::exact(columns, rows).to_string();
+        }
+        if self.format != Format::Table {
             return Table::from_objects(columns, rows).to_string();
         }
         let mut table = narrow_table(columns, wide_only, rows);

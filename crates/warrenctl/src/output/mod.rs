@@ -5,32 +5,24 @@
 //! is not an error; see `stdout_closed`.
 
 pub mod handoff;
+mod quantities;
 mod table;
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use unicode_width::UnicodeWidthStr as _;
 
 use crate::cli::Format;
 use crate::escape;
 use crate::failure::Failure;
+pub use quantities::{SIZE_FIELDS, cell_with_units, format_duration, format_size};
 pub use table::Table;
 
 /// The width at which sentences are wrapped.
 const PROSE_WIDTH: usize = 100;
-
-/// The fields of a node that count bytes.
-pub const SIZE_FIELDS: [&str; 6] = [
-    "mem_used",
-    "mem_limit",
-    "queued_bytes",
-    "queued_bytes_limit",
-    "disk_free",
-    "disk_free_limit",
-];
 
 /// Set once a write to standard output has failed with a broken pipe.
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
@@ -65,49 +57,6 @@ pub fn cell_of(value: &impl Serialize) -> String {
 /// Converts typed rows to the objects from which tables are built.
 pub fn to_rows(rows: &[impl Serialize]) -> Vec<Value> {
     rows.iter().map(|row| json!(row)).collect()
-}
-
-/// Formats a field as a table cell, adding units to a node's uptime and byte counts.
-fn cell_with_units(name: &str, value: &Value) -> String {
-    match (name, value.as_u64()) {
-        ("uptime", Some(ms)) => format_duration(ms),
-        ("memory_ceiling" | "used_bytes" | "limit_bytes", Some(bytes)) => format_size(bytes),
-        ("value.max-bytes" | "usage.bytes", Some(bytes)) => format_size(bytes),
-        ("value.max-publish-byte-rate", Some(bytes)) => format!("{}/s", format_size(bytes)),
-        (_, Some(bytes)) if SIZE_FIELDS.contains(&name) => format_size(bytes),
-        _ => cell(value),
-    }
-}
-
-/// Formats milliseconds using the two most significant units.
-pub fn format_duration(ms: u64) -> String {
-    let seconds = ms / 1000;
-    let units = [
-        (seconds / 86_400, "d"),
-        (seconds / 3600 % 24, "h"),
-        (seconds / 60 % 60, "min"),
-        (seconds % 60, "s"),
-    ];
-    let first = units.iter().position(|(count, _)| *count > 0);
-    let shown = units.iter().skip(first.unwrap_or(units.len() - 1)).take(2);
-    let shown: Vec<String> = shown
-        .map(|(count, unit)| format!("{count} {unit}"))
-        .collect();
-    shown.join(" ")
-}
-
-/// Formats a byte count in the largest binary unit that it reaches.
-pub fn format_size(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 4] = [
-        (1 << 40, "TiB"),
-        (1 << 30, "GiB"),
-        (1 << 20, "MiB"),
-        (1 << 10, "KiB"),
-    ];
-    match UNITS.iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit),
-        None => format!("{bytes} B"),
-    }
 }
 
 fn escaped(c: char) -> Vec<char> {
@@ -156,37 +105,22 @@ pub fn wrap(prefix: &str, text: &str) -> String {
 /// Formats arbitrary JSON as an indented tree.
 pub fn format_tree(value: &Value) -> String {
     let mut text = String::new();
-    write_tree(value, 0, &mut text);
+    write_tree(value, "", 0, &mut text);
     text
 }
 
-fn write_tree(value: &Value, depth: usize, text: &mut String) {
+/// Writes the field at `path`, whose names are joined by dots.
+fn write_tree(value: &Value, path: &str, depth: usize, text: &mut String) {
     let indent = "  ".repeat(depth);
     match value {
-        Value::Object(fields) => {
-            let width = fields
-                .iter()
-                .filter(|(_, v)| fits_in_cell(v))
-                .map(|(k, _)| k.width())
-                .max()
-                .unwrap_or(0);
-            for (key, field) in fields {
-                let key: &String = &key.chars().flat_map(escaped).collect();
-                if fits_in_cell(field) {
-                    let padding = " ".repeat(width.saturating_sub(key.width()));
-                    text.push_str(&format!(
-                        "{indent}{key}{padding}  {}\n",
-                        cell_with_units(key, field)
-                    ));
-                } else {
-                    text.push_str(&format!("{indent}{key}\n"));
-                    write_tree(field, depth + 1, text);
-                }
-            }
-        }
+        Value::Object(fields) => write_fields(fields, path, depth, text),
         Value::Array(items) => match flat_columns(items) {
             Some(columns) => {
-                for line in Table::from_objects(&columns, items).to_string().lines() {
+                let table = match quantities::is_user_data(path) {
+                    true => Table::exact(&columns, items),
+                    false => Table::from_objects(&columns, items),
+                };
+                for line in table.to_string().lines() {
                     text.push_str(&format!("{indent}{line}\n"));
                 }
             }
@@ -195,13 +129,50 @@ fn write_tree(value: &Value, depth: usize, text: &mut String) {
                     if number > 0 && item.is_object() {
                         text.push('\n');
                     }
-                    write_tree(item, depth, text);
+                    write_tree(item, path, depth, text);
                 }
             }
         },
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
             text.push_str(&format!("{indent}{}\n", cell(value)))
         }
+    }
+}
+
+/// Writes an object. The rate in a counter's `_details` follows the counter on its line.
+fn write_fields(fields: &Map<String, Value>, parent: &str, depth: usize, text: &mut String) {
+    let indent = "  ".repeat(depth);
+    let rate_of = |counter: &str| {
+        let details = fields.get(&format!("{counter}_details"))?.as_object()?;
+        let is_counter = fields.get(counter)?.is_number() && !quantities::is_user_data(parent);
+        details
+            .get("rate")
+            .filter(|_| is_counter && details.len() == 1)
+    };
+    let in_cells = fields.iter().filter(|(_, field)| fits_in_cell(field));
+    let width = in_cells.map(|(key, _)| key.width()).max().unwrap_or(0);
+    for (key, field) in fields {
+        if key.strip_suffix("_details").and_then(rate_of).is_some() {
+            continue;
+        }
+        let (path, name) = (
+            format!("{parent}.{key}"),
+            String::from_iter(key.chars().flat_map(escaped)),
+        );
+        if !fits_in_cell(field) {
+            text.push_str(&format!("{indent}{name}\n"));
+            write_tree(field, &path, depth + 1, text);
+            continue;
+        }
+        let padding = " ".repeat(width.saturating_sub(name.width()));
+        let value = cell_with_units(&path, field);
+        let rate = rate_of(key).map_or_else(String::new, |rate| {
+            format!(
+                " ({})",
+                cell_with_units(&format!("{path}_details.rate"), rate)
+            )
+        });
+        text.push_str(&format!("{indent}{name}{padding}  {value}{rate}\n"));
     }
 }
 
@@ -254,10 +225,10 @@ pub fn print_list(
             });
             format!("{:#}\n", Value::Array(narrowed.collect()))
         }
+        Format::Table | Format::Wide if headings => Table::from_objects(columns, rows).to_string(),
         Format::Table | Format::Wide => {
-            let table = Table::from_objects(columns, rows).to_string();
-            let headed = table.split_inclusive('\n');
-            headed.skip(usize::from(!headings)).collect()
+            let table = Table::exact(columns, rows).to_string();
+            table.split_inclusive('\n').skip(1).collect()
         }
         Format::Csv => csv(columns, rows, !headings),
         Format::Tabs => tabs(columns, rows, headings),
@@ -444,6 +415,17 @@ mod tests {
             [0, 1023, 1536].map(format_size),
             ["0 B", "1023 B", "1.5 KiB"]
         );
+    }
+
+    #[test]
+    fn tree_shows_each_rate_beside_its_counter() {
+        let tree = json!({
+            "recv_oct": 2048, "recv_oct_details": {"rate": 100.0 / 3.0},
+            "message_stats": {"ack": 7, "ack_details": {"rate": 4.0 / 3.0}},
+            "arguments": {"bytes": 2048, "bytes_details": {"rate": 0.125}},
+        });
+        let expected = "recv_oct  2.0 KiB (34 B/s)\nmessage_stats\n  ack  7 (1.3/s)\narguments\n  bytes  2048\n  bytes_details\n    rate  0.125\n";
+        assert_eq!(format_tree(&tree), expected);
     }
 
     #[test]

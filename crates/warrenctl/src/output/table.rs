@@ -3,7 +3,7 @@
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::{cell_with_units, field};
+use super::{cell, cell_with_units, field};
 
 /// The width that default tables fit.
 const WIDTH_MAX: usize = 120;
@@ -13,8 +13,8 @@ const SHORTENED_MIN: usize = 8;
 const KEPT_CHARS_MAX: usize = 4 * WIDTH_MAX;
 const GAP: &str = "  ";
 
-/// A table that is filled row by row and then printed with its columns aligned.
-#[derive(Debug, Default)]
+/// A table that is printed with its columns aligned.
+#[derive(Debug)]
 pub struct Table {
     columns: Vec<String>,
     numeric: Vec<bool>,
@@ -22,40 +22,33 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates an empty table with the given column names.
-    pub fn new(columns: &[&str]) -> Self {
+    /// Creates a table with one row per JSON object. Each column names a field of the objects, and
+    /// is right-aligned if all its cells are numbers.
+    pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
+        Self::new(columns, objects, cell_with_units)
+    }
+
+    /// Like [`Self::from_objects`], but numbers have no units and are not rounded. A script can
+    /// therefore read the fields by position.
+    pub fn exact(columns: &[&str], objects: &[Value]) -> Self {
+        Self::new(columns, objects, |_, value| cell(value))
+    }
+
+    fn new(columns: &[&str], objects: &[Value], format: fn(&str, &Value) -> String) -> Self {
+        let is_numeric = |column: &&str| {
+            let mut values = objects.iter().map(|object| field(object, column));
+            values.all(|value| value.is_some_and(Value::is_number))
+        };
+        let row = |object| {
+            let cell =
+                |column: &&str| format(column, field(object, column).unwrap_or(&Value::Null));
+            columns.iter().map(cell).collect()
+        };
         Self {
             columns: columns.iter().map(ToString::to_string).collect(),
-            numeric: vec![true; columns.len()],
-            rows: Vec::new(),
+            numeric: columns.iter().map(is_numeric).collect(),
+            rows: objects.iter().map(row).collect(),
         }
-    }
-
-    /// Creates a table with one row per JSON object. Each column names a field of the objects.
-    pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
-        let mut table = Self::new(columns);
-        for object in objects {
-            table.push_row(
-                columns
-                    .iter()
-                    .map(|column| field(object, column).unwrap_or(&Value::Null)),
-            );
-        }
-        table
-    }
-
-    /// Adds a row. A column is right-aligned if all its cells are numbers.
-    pub fn push_row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
-        let cells: Vec<&Value> = cells.into_iter().collect();
-        for (numeric, cell) in self.numeric.iter_mut().zip(&cells) {
-            *numeric &= cell.is_number();
-        }
-        let named = self.columns.iter().zip(cells);
-        self.rows.push(
-            named
-                .map(|(name, value)| cell_with_units(name, value))
-                .collect(),
-        );
     }
 
     /// Shortens the cells of the widest text columns until the table fits [`WIDTH_MAX`]. Returns

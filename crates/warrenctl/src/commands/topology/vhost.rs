@@ -4,6 +4,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use std::fmt;
 
+use crate::cli::Format;
 use crate::client::{Method, segment};
 use crate::commands::links::backlog::Links;
 use crate::commands::{Context, listing};
@@ -11,6 +12,12 @@ use crate::failure::Failure;
 use crate::output;
 
 const COLUMNS: [&str; 4] = ["name", "description", "tags", "default_queue_type"];
+/// Further columns of the wide table. Scripts may rely on the columns of the other formats.
+const WIDE_ONLY: [&str; 3] = [
+    "messages",
+    "message_stats.publish_details.rate",
+    "message_stats.deliver_get_details.rate",
+];
 /// Together, these fields count each message of a queue once. The totals of a virtual host omit
 /// delayed and parked messages.
 pub(super) const MESSAGE_COUNTS: [&str; 3] =
@@ -78,12 +85,32 @@ pub struct Delete {
 /// Runs a `vhost` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List => context.list("/api/vhosts", &COLUMNS, &[]),
-        Verb::Show(VhostArg { name }) => context.show(&path(name)),
+        Verb::List => list(context),
+        Verb::Show(VhostArg { name }) => show(context, name),
         Verb::Declare(options) => declare(context, options),
         Verb::Delete(options) if options.dry_run => preview_deletion(context, &options.name),
         Verb::Delete(options) => confirm_and_delete(context, &options.name),
     }
+}
+
+fn list(context: &Context) -> Result<(), Failure> {
+    let mut columns = COLUMNS.to_vec();
+    if context.format == Format::Wide && !context.quiet {
+        columns.extend(WIDE_ONLY);
+    }
+    context.list("/api/vhosts", &columns, &[])
+}
+
+fn show(context: &Context, name: &str) -> Result<(), Failure> {
+    let vhost = context.client.get(&path(name), &[])?;
+    context.print_text(&vhost, || {
+        let mut shown = vhost.clone();
+        if let Some(fields) = shown.as_object_mut() {
+            // It only repeats other fields.
+            fields.shift_remove("metadata");
+        }
+        output::format_tree(&shown)
+    })
 }
 
 fn path(name: &str) -> String {
