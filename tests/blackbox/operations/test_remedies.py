@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ import pytest
 from amqp import Channel, Connection
 from launcher import TIMEOUT_S, Authority, Node, tls_config
 from programs import WARREN, run, warrenctl
+from running import next_row, running_warrenctl
 from targets import HOST, REPOSITORY, eventually
 
 CRATES = REPOSITORY / "crates"
@@ -225,3 +228,27 @@ def test_stream_behind_a_delayed_exchange_is_reported_until_unbound(node: Node, 
     assert [finding["queue"] for finding in findings(node, "delay-ignored")] == ["s"]
     channel.queue_unbind("s", "amq.fanout")
     assert findings(node, "delay-ignored") == []
+
+
+@pytest.mark.parametrize("exchange", ["amq.headers", "amq.fanout"])
+def test_remedy_for_a_headers_mismatch_uses_the_headers(node: Node, channel: Channel, exchange: str) -> None:
+    channel.queue_declare("thumbs")
+    channel.queue_bind("thumbs", "amq.headers", arguments={"version": 2})
+    channel.exchange_bind("amq.headers", "amq.fanout")
+    assert not channel.routed(exchange, "", headers={"version": "2"})
+    [finding] = eventually(lambda: [found for found in findings(node, "unroutable-messages") if found["exchange"] == exchange], TIMEOUT_S, "the finding")
+    watch, explain = commands(finding)
+    with running_warrenctl([node], *watch, stderr=subprocess.PIPE) as process:
+        assert b"waiting for messages" in process.stderr.readline()
+        channel.publish(exchange, "", headers={"version": "2"})
+        [(name, value)] = next_row(process)["properties.headers"].items()
+    explained = warrenctl(node, *(word.replace("NAME=VALUE", f"{name}={json.dumps(value)}") for word in explain)).stdout
+    assert "version" in explained and "missing" not in explained, explained
+
+
+def test_broadcasts_of_celery_without_a_listener_are_not_reported(node: Node, channel: Channel) -> None:
+    for exchange, kind in ("celeryev", "topic"), ("celery.pidbox", "fanout"), ("reply.celery.pidbox", "direct"), ("celery", "direct"):
+        channel.exchange_declare(exchange, kind)
+        assert not channel.routed(exchange, "key")
+    reported = eventually(lambda: [found["exchange"] for found in findings(node, "unroutable-messages") if "celery" in found["exchange"]], TIMEOUT_S, "the finding")
+    assert reported == ["celery"]

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import secrets
+import re
 import signal
 import subprocess
 import time
+from datetime import datetime
 
 import pytest
 
@@ -154,6 +156,15 @@ def test_trace_command_filters_messages(cluster, vhost, ch):
         assert [f"{row['event']} {row['routing_keys'][0]}" for row in rows] == expected
     assert [queue["name"] for queue in cluster.api(1).get("queues", vhost)] == ["work"]
     assert cluster.api(1).get("vhosts", vhost)["tracing"] is False
+
+
+def test_trace_lines_have_the_time_and_the_message_id(cluster, vhost, ch):
+    lines, csv = (start_trace(cluster, vhost, "--count", "1", *options) for options in ((), ("-o", "csv")))
+    before = time.time()
+    ch.publish_confirmed("shop", "order.new", properties={"message_id": "m-7"})
+    [shown] = re.findall(r' time="(.+?)" message_id="m-7" ', lines.communicate(timeout=TIMEOUT_S)[0])
+    assert before - 1 < datetime.fromisoformat(shown).timestamp() < time.time() + 1
+    assert csv.communicate(timeout=TIMEOUT_S)[0].splitlines()[0] == "event,exchange,routing_keys,queues,user,payload_bytes,payload"
 
 
 @pytest.mark.parametrize("was_on", [False, True])

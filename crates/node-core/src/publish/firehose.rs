@@ -143,7 +143,11 @@ impl Publisher {
             .put("vhost", vhost)
             .put("connection", self.firehose.connection.as_str())
             .put("channel", i32::from(channel))
-            .put("user", user);
+            .put("user", user)
+            .put(
+                "timestamp_in_ms",
+                self.handles.cluster.clock.now_ms().cast_signed(),
+            );
         headers
     }
 

@@ -28,7 +28,10 @@ use crate::local_node::LocalNode;
 use crate::profile::ApiTarget;
 use addresses::Addresses;
 pub use remedies::shell_quote;
-use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
+use remedies::{
+    Denial, error_reason, grant_command, is_same_on_all_nodes, missing_vhost,
+    permission_set_command,
+};
 pub use tls::public_tls_config;
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
@@ -176,6 +179,8 @@ const RECOVER_ADMIN_COMMAND: &str = "warren recover-admin";
 const BEARER: &str = "Bearer ";
 /// Remedy shown after a failed login.
 const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_PASSWORD";
+/// Remedy shown when a connection or channel limit is reached.
+const LIMIT_HINT: &str = "close a connection, or ask an administrator to raise the limit";
 
 impl Client {
     /// Creates a client for `target`. `timeout`, if set, overrides the default timeouts.
@@ -348,47 +353,17 @@ impl Client {
         };
         let uses_token = self.authorization.starts_with(BEARER);
         match status {
-            401 | 403 if uses_token => Failure::NoPermission(format!(
-                "{} refused the token{cause}; an administrator can check it with `warrenctl auth explain --token-stdin`",
-                self.addresses.current()
-            )),
-            401 => {
-                let refused = format!(
-                    "{} refused user '{}'{cause}",
-                    self.addresses.current(),
-                    self.user
-                );
-                if let Some(command) = grant_command(&reason, &self.user) {
-                    return Failure::NoPermission(format!(
-                        "{refused}; an administrator can grant access with `{command}`"
-                    ));
-                }
-                if reason.contains(RECOVER_ADMIN_COMMAND) {
-                    return Failure::NoPermission(refused);
-                }
-                // The first node accepted this password, so the likely cause is the loopback
-                // restriction.
-                if self.is_other_node && reason.ends_with("Login failed") {
-                    return Failure::NoPermission(format!(
-                        "{refused}; warrenctl connects to that node directly, and `guest` and other limits.loopback_users can log in only from the node's own host; run warrenctl there, or use another --user"
-                    ));
-                }
-                if reason.ends_with("Login failed") {
-                    let hint = LOGIN_HINT;
-                    return Failure::Login { refused, hint };
-                }
-                if reason.contains(" limit ") && reason.contains("reached") {
-                    return Failure::NoPermission(format!(
-                        "{refused}; close a connection, or ask an administrator to raise the limit"
-                    ));
-                }
-                if reason.ends_with("Not administrator user") {
-                    return Failure::NoPermission(format!(
-                        "{refused}; this command needs a user with the tag `administrator`; {LOGIN_HINT}"
-                    ));
-                }
-                Failure::NoPermission(format!("{refused}; {LOGIN_HINT}"))
+            401 | 403 if uses_token => {
+                let node = self.addresses.current();
+                Failure::NoPermission(match Denial::of(&reason) {
+                    Denial::Limit => format!("{node} refused the request{cause}; {LIMIT_HINT}"),
+                    Denial::Rule => format!("{node} refused the request{cause}"),
+                    Denial::Login | Denial::Tag(_) | Denial::Access => format!(
+                        "{node} refused the token{cause}; an administrator can check it with `warrenctl auth explain --token-stdin`"
+                    ),
+                })
             }
+            401 => self.denial_failure(&reason, &cause),
             403 => Failure::NoPermission(format!(
                 "user '{}' may not access {address}{cause}; contact an administrator",
                 self.user
@@ -415,15 +390,10 @@ impl Client {
                 })
             }
             400..=499 => Failure::Data(format!("{address} returned {status}{cause}")),
-            // Every node would give the same response to these two.
             503 if reason.contains("publishers are blocked") => Failure::Unavailable(format!(
                 "{address} returned {status}{cause}; `warrenctl doctor` shows the cause and the remedy"
             )),
-            503 if reason.contains("requires feature level") => {
-                Failure::Unavailable(format!("{address} returned {status}{cause}"))
-            }
-            // Some queues have accepted the publish, so a retry is no remedy.
-            503 if reason.contains("would add another copy") => {
+            503 if is_same_on_all_nodes(&reason) => {
                 Failure::Unavailable(format!("{address} returned {status}{cause}"))
             }
             503 => Failure::Unavailable(format!(
@@ -437,6 +407,38 @@ impl Client {
                 "{address} returned {status}, which Warren's API does not use; check --url"
             )),
         }
+    }
+
+    /// Converts a 401 for a user with a password. Only a failed login suggests another password.
+    fn denial_failure(&self, reason: &str, cause: &str) -> Failure {
+        let (node, user) = (self.addresses.current(), &self.user);
+        let refused = format!("{node} refused user '{user}'{cause}");
+        let remedy = match Denial::of(reason) {
+            Denial::Login if reason.contains(RECOVER_ADMIN_COMMAND) => None,
+            Denial::Login if reason.contains("accepts only tokens") => {
+                Some("set --token or WARREN_TOKEN".to_owned())
+            }
+            // The first node accepted this password, so the likely cause is the loopback
+            // restriction.
+            Denial::Login if self.is_other_node => Some(
+                "warrenctl connects to that node directly, and `guest` and other limits.loopback_users can log in only from the node's own host; run warrenctl there, or use another --user".to_owned(),
+            ),
+            Denial::Login => {
+                let hint = LOGIN_HINT;
+                return Failure::Login { refused, hint };
+            }
+            Denial::Tag(tag) => Some(format!(
+                "this command needs a user with the tag `{tag}`; ask an administrator for the tag, or use another --user"
+            )),
+            Denial::Access => grant_command(reason, user)
+                .map(|command| format!("an administrator can grant access with `{command}`")),
+            Denial::Limit => Some(LIMIT_HINT.to_owned()),
+            Denial::Rule => None,
+        };
+        Failure::NoPermission(match remedy {
+            Some(remedy) => format!("{refused}; {remedy}"),
+            None => refused,
+        })
     }
 
     /// Converts a transport error to a `Failure`. `timeout` is the response timeout that applied.

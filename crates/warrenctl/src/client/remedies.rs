@@ -2,6 +2,86 @@
 
 use serde_json::Value;
 
+/// The cause of a 401, which the API also uses for users whose login has succeeded.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Denial {
+    Login,
+    /// The user lacks this tag.
+    Tag(&'static str),
+    /// The user lacks a permission.
+    Access,
+    /// A connection or channel limit is reached.
+    Limit,
+    /// Another rule forbids the request, and the reason states it.
+    Rule,
+}
+
+impl Denial {
+    pub(super) fn of(reason: &str) -> Self {
+        let tags = [
+            ("Not administrator user", "administrator"),
+            ("Not management user", "management"),
+            ("Not monitor user", "monitoring"),
+            ("Not policymaker user", "policymaker"),
+        ];
+        // Names in a reason may contain any text, so the fixed ends come first.
+        let has_ended = |end: &str| reason.ends_with(end);
+        if let Some((_, tag)) = tags.into_iter().find(|(end, _)| has_ended(end)) {
+            Self::Tag(tag)
+        } else if has_ended(") is reached") || reason.contains("' has reached the maximum") {
+            Self::Limit
+        } else if reason.contains("access to ") || reason.contains("not authorised to access") {
+            Self::Access
+        } else if reason.contains("Login failed") || !reason.starts_with("not_authorised: ") {
+            // A proxy's 401 has no reason in the API's format.
+            Self::Login
+        } else {
+            Self::Rule
+        }
+    }
+}
+
+/// Returns whether the reason of a 503 does not depend on the node, so that `--url` is no remedy.
+pub(super) fn is_same_on_all_nodes(reason: &str) -> bool {
+    let causes = [
+        "requires feature level",
+        "would add another copy",
+        "publish rate or max-bytes",
+        "leadership was not transferred",
+        "its virtual hosts start when the node starts",
+        "no running node can host",
+    ];
+    causes.iter().any(|cause| reason.contains(cause))
+}
+
+/// Returns the command that explains the route of a message with these headers.
+pub fn explain_command(vhost: &str, exchange: &str, key: &str, headers: &Value) -> String {
+    let mut words = vec![exchange.to_owned(), key.to_owned()];
+    let mut options = vec![vhost_option(vhost)];
+    for (name, value) in headers.as_object().into_iter().flatten() {
+        options.push(format!(
+            "--header={}",
+            shell_quote(&format!("{name}={value}"))
+        ));
+    }
+    let has_hyphen = words.iter().any(|word| word.starts_with('-'));
+    for word in &mut words {
+        *word = shell_quote(word);
+    }
+    let (words, options) = (words.join(" "), options.join(" "));
+    match has_hyphen {
+        true => format!("warrenctl routing explain {options} -- {words}"),
+        false => format!("warrenctl routing explain {words} {options}"),
+    }
+}
+
+/// Returns the option that selects a virtual host, quoted for a shell.
+pub fn vhost_option(vhost: &str) -> String {
+    // Without the equals sign, a name with a leading hyphen would be parsed as an option.
+    let separator = if vhost.starts_with('-') { '=' } else { ' ' };
+    format!("--vhost{separator}{}", shell_quote(vhost))
+}
+
 /// Extracts the vhost name from a "vhost not found" reason.
 pub(super) fn missing_vhost(reason: &str) -> Option<&str> {
     reason.strip_circumfix("vhost '", "' not found")
@@ -33,10 +113,10 @@ pub(super) fn grant_command(reason: &str, user: &str) -> Option<String> {
         quoted("not authorised to access virtual host '")?
     };
     if reason.contains("access to topic ") {
-        let (user, vhost) = (shell_quote(user), shell_quote(&vhost));
+        let (user, vhost) = (shell_quote(user), vhost_option(&vhost));
         let exchange = shell_quote(&quoted("in exchange '")?);
         return Some(format!(
-            "warrenctl topic-permission set {user} {exchange} --vhost {vhost} --write … --read …"
+            "warrenctl topic-permission set {user} {exchange} {vhost} --write … --read …"
         ));
     }
     Some(permission_set_command(user, &vhost))
@@ -44,8 +124,8 @@ pub(super) fn grant_command(reason: &str, user: &str) -> Option<String> {
 
 /// Returns the command that gives a user permissions in a virtual host.
 pub(super) fn permission_set_command(user: &str, vhost: &str) -> String {
-    let (user, vhost) = (shell_quote(user), shell_quote(vhost));
-    format!("warrenctl permission set {user} --vhost {vhost} --configure … --write … --read …")
+    let (user, vhost) = (shell_quote(user), vhost_option(vhost));
+    format!("warrenctl permission set {user} {vhost} --configure … --write … --read …")
 }
 
 /// Quotes `name` for a POSIX shell if necessary.
@@ -93,6 +173,30 @@ mod tests {
         ] {
             assert_eq!(grant_command(reason, "al"), expected, "{reason}");
         }
+    }
+
+    #[test]
+    fn only_failed_login_counts_as_one() {
+        for (reason, expected) in [
+            ("Login failed", Denial::Login),
+            ("Not policymaker user", Denial::Tag("policymaker")),
+            ("Not monitor user", Denial::Tag("monitoring")),
+            (
+                "access to queue 'Login failed' in vhost '/' refused for user 'al'",
+                Denial::Access,
+            ),
+            (
+                "access to vhost 'v' refused for user 'al': connection limit (2) is reached",
+                Denial::Limit,
+            ),
+            (
+                "operation not permitted on the default exchange",
+                Denial::Rule,
+            ),
+        ] {
+            assert_eq!(Denial::of(&format!("not_authorised: {reason}")), expected);
+        }
+        assert_eq!(Denial::of(""), Denial::Login);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use crate::cli::Format;
+use crate::client::remedies::vhost_option;
 use crate::client::{Method, exchange_segment, segment};
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
@@ -33,7 +35,19 @@ const QUEUE_BYTES_MAX: u64 = 64 << 20;
 const COPIES_PER_REQUEST: u64 = 500;
 /// The number of exchanges that are named as feeding the traced one.
 const SOURCES_MAX: usize = 10;
-const COLUMNS: [&str; 7] = [
+const COLUMNS: [&str; 9] = [
+    "event",
+    "exchange",
+    "routing_keys",
+    "queues",
+    "user",
+    "time",
+    "message_id",
+    "payload_bytes",
+    "payload",
+];
+/// Scripts may rely on the positions of these columns.
+const CSV_COLUMNS: [&str; 7] = [
     "event",
     "exchange",
     "routing_keys",
@@ -114,13 +128,33 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .and_then(|()| follow(context, options, &path, &stop.or_after(options.duration)));
     let deleted = context.client.send(Method::Delete, &path, None);
     if is_temporary && !has_temporary_tracer(context, &options.vhost).unwrap_or(false) {
-        let restored = vhost::set_tracing(context, &options.vhost, false);
-        if restored.is_err() {
-            output::write_status("tracing may still be on; turn it off with `warrenctl trace_off`");
-        }
-        return followed.and(restored);
+        return followed.and(turn_off(context, &options.vhost));
     }
     followed.and(deleted.map(drop))
+}
+
+fn turn_on(context: &Context, vhost: &str) -> Result<(), Failure> {
+    let result = vhost::set_tracing(context, vhost, true);
+    if let Err(Failure::NoPermission(_)) = result {
+        output::write_status(&format!(
+            "tracing is off; an administrator can turn it on with `warrenctl trace_on {}`",
+            vhost_option(vhost)
+        ));
+    }
+    result
+}
+
+/// Turns tracing off, unless it is known to be off, as after a refusal to turn it on.
+fn turn_off(context: &Context, vhost: &str) -> Result<(), Failure> {
+    if vhost::is_tracing(context, vhost) == Ok(false) {
+        return Ok(());
+    }
+    vhost::set_tracing(context, vhost, false).inspect_err(|_| {
+        output::write_status(&format!(
+            "tracing may still be on; an administrator can turn it off with `warrenctl trace_off {}`",
+            vhost_option(vhost)
+        ));
+    })
 }
 
 /// Fails for a missing exchange, and names the exchanges that feed it. A copy has only the exchange that
@@ -186,14 +220,18 @@ fn start(context: &Context, options: &Options, queue: &str, is_on: bool) -> Resu
         context.client.send(Method::Post, &path, Some(&binding))?;
     }
     if !is_on {
-        vhost::set_tracing(context, &options.vhost, true)?;
+        turn_on(context, &options.vhost)?;
     }
     context.print_status("waiting for messages; press Ctrl-C to stop");
     Ok(())
 }
 
 fn follow(context: &Context, options: &Options, path: &str, stop: &Stop) -> Result<(), Failure> {
-    let (mut printer, mut last_get) = (LinePrinter::new(context, &COLUMNS), Instant::now());
+    let columns: &[&str] = match context.format {
+        Format::Csv => &CSV_COLUMNS,
+        Format::Table | Format::Wide | Format::Json | Format::Tabs => &COLUMNS,
+    };
+    let (mut printer, mut last_get) = (LinePrinter::new(context, columns), Instant::now());
     let (mut shown, mut has_warned) = (0, false);
     let request = json!({
         "count": COPIES_PER_REQUEST,
@@ -293,8 +331,13 @@ fn to_row(copy: &Value) -> Value {
     let (event, name) = text(&copy["routing_key"])
         .split_once('.')
         .unwrap_or_default();
+    // The copies of release 1.1.0 have no time.
+    let time = headers["timestamp_in_ms"].as_i64();
+    let time = time.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let mut row = json!({
         "event": event,
+        "time": time.map(|time| format!("{time:.3}")),
+        "message_id": headers["properties"]["message_id"],
         "exchange": headers["exchange_name"],
         "routing_keys": headers["routing_keys"],
         "queues": if event == "deliver" { json!([name]) } else { headers["routed_queues"].clone() },

@@ -31,8 +31,10 @@ pub(super) async fn check_unroutable(
                 .await
                 .is_ok();
         let table = node.metadata().table().read();
-        if is_still_unroutable(&table, last) {
-            findings.add(unroutable(&table, total, last, shows_key));
+        if !is_optional_broadcast(&last.exchange)
+            && let Some(route) = route_without_queues(&table, last)
+        {
+            findings.add(unroutable(&table, total, last, &route, shows_key));
         }
     }
     let reported = Vec::from_iter(
@@ -103,8 +105,15 @@ fn missing_exchange(total: u64, last: &UnroutableMessages, shows_client: bool) -
         .with_weight(total)
 }
 
-/// Routes the last key again, so that the finding disappears as soon as the binding is fixed.
-fn is_still_unroutable(table: &Table, last: &UnroutableMessages) -> bool {
+/// Returns whether messages without a receiver are normal for an exchange. Celery publishes events,
+/// control commands and their replies whether or not a monitor, a worker or a caller is listening.
+fn is_optional_broadcast(exchange: &str) -> bool {
+    exchange == "celeryev" || exchange.ends_with(".pidbox")
+}
+
+/// Routes the last key again, so that the finding disappears as soon as the binding is fixed. The
+/// message's headers are not known. Returns `None` if the key reaches a queue.
+fn route_without_queues(table: &Table, last: &UnroutableMessages) -> Option<Route> {
     let publish = Publish {
         vhost: &last.vhost,
         exchange: last.exchange.as_bytes(),
@@ -113,10 +122,16 @@ fn is_still_unroutable(table: &Table, last: &UnroutableMessages) -> bool {
         properties: &[0, 0],
     };
     let mut route = Route::default();
-    table.route(&publish, &mut route).is_ok() && route.queues.is_empty()
+    (table.route(&publish, &mut route).is_ok() && route.queues.is_empty()).then_some(route)
 }
 
-fn unroutable(table: &Table, total: u64, last: &UnroutableMessages, shows_key: bool) -> Finding {
+fn unroutable(
+    table: &Table,
+    total: u64,
+    last: &UnroutableMessages,
+    route: &Route,
+    shows_key: bool,
+) -> Finding {
     let (vhost, exchange) = (&*last.vhost, &*last.exchange);
     let (key, with_key) = match shows_key {
         true => (
@@ -134,7 +149,14 @@ fn unroutable(table: &Table, total: u64, last: &UnroutableMessages, shows_key: b
         _ => (
             format!("Exchange '{exchange}'"),
             describe_bindings(table, vhost, exchange),
-            "Correct the binding or the publisher's routing key, or add an alternate exchange.",
+            match route.reads_message {
+                true => {
+                    "Correct the binding or the publisher's headers, or add an alternate exchange."
+                }
+                false => {
+                    "Correct the binding or the publisher's routing key, or add an alternate exchange."
+                }
+            },
         ),
     };
     let summary = format!(
@@ -142,8 +164,25 @@ fn unroutable(table: &Table, total: u64, last: &UnroutableMessages, shows_key: b
         count(total, "message"),
         duration(last.age_ms / 1000),
     );
-    let explain = command("routing explain", vhost, &[exchange, key]);
-    let remedy = format!("{fix} {explain} shows how the key is routed.");
+    let remedy = if route.reads_message {
+        format!(
+            "{fix} {} shows the headers of new messages. Give each of them to {}, which shows how \
+             they are compared.",
+            command(
+                "exchange watch --columns event,properties.headers",
+                vhost,
+                &[exchange]
+            ),
+            command(
+                "routing explain --header NAME=VALUE",
+                vhost,
+                &[exchange, key]
+            ),
+        )
+    } else {
+        let explain = command("routing explain", vhost, &[exchange, key]);
+        format!("{fix} {explain} shows how the key is routed.")
+    };
     Finding::warning(Check::UnroutableMessages, summary, remedy)
         .on_exchange(vhost, exchange)
         .with_weight(total)

@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::client::{Method, exchange_segment, segment, shell_quote};
+use crate::client::remedies::explain_command;
+use crate::client::{Method, exchange_segment, segment};
 use crate::commands::{Context, arguments};
 use crate::failure::Failure;
 use crate::output;
@@ -117,10 +118,13 @@ fn publish(context: &Context, message: &Publish, body: &Value) -> Result<(), Fai
         return Ok(());
     }
     Err(Failure::Data(format!(
-        "published, but not routed to any queue; `warrenctl routing explain {} {} --vhost {}` shows why",
-        shell_quote(exchange),
-        shell_quote(message.key()),
-        shell_quote(vhost)
+        "published, but not routed to any queue; `{}` shows why",
+        explain_command(
+            vhost,
+            exchange,
+            message.key(),
+            &body["properties"]["headers"]
+        )
     )))
 }
 

@@ -4,6 +4,7 @@ use warren_api_types::routing::Explanation;
 
 use super::{Context, route_tree};
 use crate::cli::Format;
+use crate::client::remedies::vhost_option;
 use crate::failure::Failure;
 
 /// Arguments of `routing explain`.
@@ -58,8 +59,8 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.print_text(&response.json, || route_tree::format(&response, is_wide))?;
     match response.error.as_deref().and_then(|e| e.split_once(" - ")) {
         Some(("NOT_FOUND", detail)) => Err(Failure::Data(format!(
-            "{detail}; see `warrenctl exchange list --vhost {}`",
-            options.vhost
+            "{detail}; see `warrenctl exchange list {}`",
+            vhost_option(&options.vhost)
         ))),
         // Any other error is part of the explanation and not a failure of this command.
         Some(_) | None => Ok(()),
