@@ -32,5 +32,6 @@ pub mod restore;
 pub mod restore_preview;
 pub mod ring;
 pub mod routing;
+pub mod top;
 pub mod topology;
 pub mod traffic;

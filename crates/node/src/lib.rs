@@ -90,7 +90,7 @@ pub use warren_node_core::alarms::holders::{ALIVENESS_QUEUE, VhostHoldings};
 pub use warren_node_core::alarms::status::{DiskAlarmScope, LowResources};
 pub use warren_node_core::alarms::vhosts::VhostUsage;
 pub use warren_node_core::auth::AccessControl;
-pub use warren_node_core::auth::limits::ApiSession;
+pub use warren_node_core::auth::limits::{ApiSession, CountLimit, LimitUsage};
 pub use warren_node_core::auth::login::backends::{LoginError, LoginReport, RenewalError};
 pub use warren_node_core::auth::login::counts::{LoginCount, LoginProtocol};
 pub use warren_node_core::auth::login::refusal::UserRefusal;
@@ -114,6 +114,7 @@ pub use warren_node_core::health::{Health, HealthReport};
 pub use warren_node_core::publish::OutgoingMessage;
 pub use warren_node_core::publish::single::PublishError;
 pub use warren_node_core::stats::Counters;
+pub use warren_node_core::stats::client_load::{ClientGrouping, ClientLoad};
 pub use warren_node_core::stats::connection::{
     ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
 };
@@ -124,6 +125,7 @@ pub use warren_node_core::stats::losses::{Loss, LossKind};
 pub use warren_node_core::stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use warren_node_core::stats::protocol::{Carrier, ClientProtocol};
 pub use warren_node_core::stats::publish_totals::PublishTotals;
+pub use warren_node_core::stats::queue_load::{QueueLoad, QueueOrder, QueueRanking, RankedQueue};
 pub use warren_node_core::stats::queue_rows::QueueStats;
 pub use warren_node_core::stats::queue_totals::{MessageTotals, NodeQueueTotals};
 pub use warren_node_core::stats::repairs::{QuarantinedMessages, RepairReport};

@@ -22,7 +22,7 @@ use crate::commands::topology::{
 };
 use crate::commands::users::{auth, password, permission, topic_permission, user};
 use crate::commands::{
-    backup, cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
+    backup, cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, top, trace,
 };
 use crate::{help, units, vhost_option};
 
@@ -217,6 +217,8 @@ pub enum Format {
 pub enum Noun {
     /// List the cluster's problems, each with its remedy.
     Doctor(doctor::Options),
+    /// Show the busiest virtual hosts, users, clients, queues or shards.
+    Top(top::Options),
     /// Create a cluster, show its status, and add, drain or remove nodes.
     #[command(subcommand)]
     Cluster(cluster::Verb),

@@ -14,7 +14,7 @@ use clap::error::ErrorKind;
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Diagnose problems",
-        &["doctor", "check", "routing", "trace", "log"],
+        &["doctor", "top", "check", "routing", "trace", "log"],
     ),
     (
         "Operate the cluster",
@@ -63,6 +63,19 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The help of a NAME argument until [`NAMES`] replaces it.
+pub const SHARED_NAME_HELP: &str = "Name of the object";
+/// The meaning of NAME below each noun.
+const NAMES: &[(&str, &str)] = &[
+    ("exchange", "Exchange name"),
+    ("message", "Queue name"),
+    ("operator-policy", "Operator policy name"),
+    ("policy", "Policy name"),
+    ("queue", "Queue name"),
+    ("stream", "Stream name"),
+    ("super-stream", "Super stream name"),
+];
+
 /// The heading of the options that every command accepts.
 pub const GLOBAL_OPTIONS: &str = "Global options";
 
@@ -78,7 +91,7 @@ pub fn wants_all_commands(words: &[OsString]) -> bool {
 }
 
 /// Moves the global options to their own heading, and gives each group of subcommands the example
-/// of its first one.
+/// of its first one and the help of its argument NAME.
 pub fn complete(command: clap::Command) -> clap::Command {
     let set_apart = |arg: clap::Arg| match arg.is_global_set() {
         // The values of environment variables would make the lines arbitrarily long.
@@ -86,6 +99,7 @@ pub fn complete(command: clap::Command) -> clap::Command {
         false => arg,
     };
     command.mut_args(set_apart).mut_subcommands(|group| {
+        let group = describe_names(group);
         let helps = group
             .get_subcommands()
             .filter_map(|verb| verb.get_after_help());
@@ -98,6 +112,20 @@ pub fn complete(command: clap::Command) -> clap::Command {
             Some(_) | None => group,
         }
     })
+}
+
+/// Describes the argument NAME of a noun's verbs, whose type several nouns share.
+fn describe_names(noun: clap::Command) -> clap::Command {
+    let Some((_, help)) = NAMES.iter().find(|(name, _)| *name == noun.get_name()) else {
+        return noun;
+    };
+    let describe = |arg: clap::Arg| {
+        let is_shared = arg
+            .get_help()
+            .is_some_and(|own| own.to_string() == SHARED_NAME_HELP);
+        if is_shared { arg.help(help) } else { arg }
+    };
+    noun.mut_subcommands(|verb| verb.mut_args(describe))
 }
 
 /// If `error` is the short help of a subcommand, returns it without the global options.
@@ -204,6 +232,21 @@ mod tests {
             assert_eq!(help.contains("--profile <"), !is_short, "{help}");
             assert_eq!(help.contains(MORE_OPTIONS), is_short, "{help}");
         }
+    }
+
+    #[test]
+    fn every_name_argument_is_described_for_its_command() {
+        fn check(command: &clap::Command) {
+            for arg in command.get_arguments() {
+                let help = arg.get_help().map(ToString::to_string);
+                assert_ne!(help.as_deref(), Some(SHARED_NAME_HELP), "{command}");
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&cli::command());
+        let line = ["warrenctl", "message", "move", "-h"];
+        let help = cli::command().try_get_matches_from(line).err();
+        assert!(help.is_some_and(|help| help.to_string().contains("Queue name")));
     }
 
     #[test]

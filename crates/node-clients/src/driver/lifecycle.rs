@@ -8,7 +8,7 @@ use super::Profile;
 use super::memory::ConnectionMemory;
 use crate::ConnectionHandles;
 use crate::identity::ClientIdentity;
-use crate::registry::{self, ConnectionInfo, ConnectionOrigin, Registration};
+use crate::registry::{self, ConnectionInfo, ConnectionOrigin, ConnectionTraffic, Registration};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
@@ -294,6 +294,13 @@ impl Lifecycle {
             );
         }
         counts != before
+    }
+
+    /// Gives the registry the bytes received and sent, with the counts that were last reported.
+    pub(crate) fn report_traffic(&mut self, bytes: (u64, u64)) {
+        if let Some(registration) = &mut self.registration {
+            registration.report_traffic(ConnectionTraffic::new(&self.reported_counts, bytes));
+        }
     }
 
     /// Removes the connection from the registry, before its session releases its resources.

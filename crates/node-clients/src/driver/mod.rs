@@ -446,18 +446,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Adds the session's new counts to the node's counters.
     fn report_counters(&mut self, now: Instant) {
-        self.report_traffic();
         self.report_memory();
         if self.lifecycle.report_counts(self.protocol.counts(), now) {
             self.protocol.report_routing(now);
         }
+        self.report_traffic();
     }
 
     fn report_traffic(&mut self) {
         let bytes = self.socket.report_traffic(&self.handles.registry);
-        if let Some(registration) = &mut self.lifecycle.registration {
-            registration.report_bytes(bytes);
-        }
+        self.lifecycle.report_traffic(bytes);
     }
 
     /// Reports the memory that this connection holds, apart from its publisher and stream batches.

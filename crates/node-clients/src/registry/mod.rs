@@ -1,7 +1,7 @@
 //! The registry of a node's client connections, for the admin API.
 //!
-//! The registry has each connection's immutable facts, an [`index`] of them, its [`objects`], and
-//! [`totals`]. Any other state is requested from the connection's task on demand. A connection whose
+//! The registry has each connection's immutable facts, an [`index`] of them, its [`objects`], its
+//! [`load`], and [`totals`]. Any other state is requested from the connection's task on demand. A connection whose
 //! client does not read may fail to respond in time, and is then listed without statistics. It can
 //! still be closed with [`Registry::abort_after_grace`].
 //!
@@ -9,6 +9,7 @@
 
 mod index;
 mod leaks;
+mod load;
 mod objects;
 mod outline;
 mod registration;
@@ -17,6 +18,7 @@ mod tests;
 mod totals;
 
 pub use leaks::ConsumerLeak;
+pub(crate) use load::ConnectionTraffic;
 pub(crate) use objects::ListedObjects;
 pub use outline::{ConnectionOutline, ConsumerOutline};
 pub(crate) use registration::{QueueUse, Registration};
@@ -40,7 +42,7 @@ use warren_node_core::cluster::rpc::ConnectionDetail;
 use warren_node_core::stats::ByProtocol;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_node_core::stats::connection_filter::ConnectionFilter;
-use warren_node_core::stats::meter::CountAndRate;
+use warren_node_core::stats::meter::{CountAndRate, Meter};
 use warren_node_core::stats::protocol::ClientProtocol;
 use warren_node_core::tasks;
 
@@ -161,6 +163,7 @@ pub struct RegistryEntry {
     channels: AtomicU64,
     /// False only if no consumer has an unacknowledged delivery.
     may_hold_deliveries: AtomicBool,
+    meter: Mutex<Meter<ConnectionTraffic>>,
 }
 
 /// All open connections.
@@ -209,6 +212,7 @@ impl Registry {
             kill,
             channels: AtomicU64::new(0),
             may_hold_deliveries: AtomicBool::new(false),
+            meter: Mutex::default(),
         };
         Registration::new(self.clone(), Arc::new(entry))
     }

@@ -3,7 +3,7 @@
 
 use super::index::Key;
 use super::totals::{ClientGauges, VhostTraffic};
-use super::{Registry, RegistryEntry};
+use super::{ConnectionTraffic, Registry, RegistryEntry};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,8 +19,7 @@ pub(crate) struct Registration {
     registry: Arc<Registry>,
     entry: Arc<RegistryEntry>,
     traffic: Arc<Mutex<VhostTraffic>>,
-    /// The bytes received and sent, as last reported.
-    bytes: (u64, u64),
+    reported: ConnectionTraffic,
     gauges: ClientGauges,
     are_gauges_stale: bool,
     /// Whether the current iteration has answered a request for the status.
@@ -41,7 +40,7 @@ impl Registration {
             registry,
             entry,
             traffic,
-            bytes: (0, 0),
+            reported: ConnectionTraffic::default(),
             gauges: ClientGauges::default(),
             are_gauges_stale: false,
             was_asked: false,
@@ -52,14 +51,20 @@ impl Registration {
         &self.entry.info.vhost
     }
 
-    /// Reports the bytes received and sent since the connection was accepted.
-    pub(crate) fn report_bytes(&mut self, bytes: (u64, u64)) {
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        if before != bytes {
-            let (now, mut traffic) = (Instant::now(), self.traffic.lock());
-            traffic.received.add(bytes.0 - before.0, now);
-            traffic.sent.add(bytes.1 - before.1, now);
+    pub(crate) fn report_traffic(&mut self, total: ConnectionTraffic) {
+        let before = std::mem::replace(&mut self.reported, total);
+        if before == total {
+            return;
         }
+        let now = Instant::now();
+        {
+            let mut meter = self.entry.meter.lock();
+            meter.tick(now);
+            meter.total = total;
+        }
+        let mut traffic = self.traffic.lock();
+        traffic.received.add(total.received - before.received, now);
+        traffic.sent.add(total.sent - before.sent, now);
     }
 
     /// Reports the state after an iteration. A connection with many channels or links only marks its
@@ -139,8 +144,8 @@ impl Drop for Registration {
             state.traffic.remove(&info.vhost);
         }
         let mut traffic = self.traffic.lock();
-        traffic.received.closed += self.bytes.0;
-        traffic.sent.closed += self.bytes.1;
+        traffic.received.closed += self.reported.received;
+        traffic.sent.closed += self.reported.sent;
     }
 }
 

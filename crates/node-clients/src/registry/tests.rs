@@ -2,6 +2,7 @@
 
 use super::*;
 use warren_model::QueueId;
+use warren_session_host::MessageCounts;
 
 fn register(registry: &Arc<Registry>, number: u64, vhost: &str, user: &str) -> Registration {
     let info = ConnectionInfo {
@@ -64,7 +65,10 @@ fn closed_connection_leaves_the_totals() {
     };
     let [first, _second] = [1, 2].map(|number| {
         let mut connection = register(&registry, number, "a", "x");
-        connection.report_bytes((number, 10 * number));
+        connection.report_traffic(ConnectionTraffic::new(
+            &MessageCounts::default(),
+            (number, 10 * number),
+        ));
         connection.report_iteration(5, || gauges);
         connection
     });

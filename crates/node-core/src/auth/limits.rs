@@ -68,6 +68,32 @@ impl CountedConnection {
     }
 }
 
+/// A limit on a number of objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CountLimit {
+    VhostConnections,
+    VhostQueues,
+    UserConnections,
+    UserChannels,
+}
+
+impl CountLimit {
+    /// Whether it applies to a virtual host instead of a user.
+    pub fn is_of_vhost(self) -> bool {
+        matches!(self, Self::VhostConnections | Self::VhostQueues)
+    }
+}
+
+/// The cluster-wide usage of one limit, as this node would check it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitUsage {
+    pub limit: CountLimit,
+    /// The virtual host or user.
+    pub owner: String,
+    pub used: u64,
+    pub max: u64,
+}
+
 /// Connection and channel counts of this node and its peers.
 #[derive(Debug, Default)]
 pub struct UsageTracker {
@@ -83,13 +109,15 @@ struct UsageCounts {
     /// This node's connections and channels by user.
     users: BTreeMap<String, (u64, u64)>,
     peers: BTreeMap<NodeId, Usage>,
+    /// The connections that a limit has refused on this node.
+    refused_connections: u64,
 }
 
 impl UsageCounts {
     fn connections_of_vhost(&self, vhost: &str) -> u64 {
         let others = self.peers.values().map(|usage| {
-            let found = usage.vhosts.iter().find(|(name, _)| name == vhost);
-            found.map_or(0, |(_, connections)| *connections)
+            let found = usage.vhosts.binary_search_by_key(&vhost, |(name, _)| name);
+            found.map_or(0, |at| usage.vhosts[at].1)
         });
         self.vhosts.get(vhost).copied().unwrap_or(0) + others.sum::<u64>()
     }
@@ -97,10 +125,10 @@ impl UsageCounts {
     /// Returns a user's cluster-wide numbers of connections and channels.
     fn of_user(&self, user: &str) -> (u64, u64) {
         let own = self.users.get(user).copied().unwrap_or_default();
-        let others = self
-            .peers
-            .values()
-            .flat_map(|usage| usage.users.iter().filter(|(name, ..)| name == user));
+        let others = self.peers.values().filter_map(|usage| {
+            let found = usage.users.binary_search_by_key(&user, |(name, ..)| name);
+            Some(&usage.users[found.ok()?])
+        });
         others.fold(own, |(connections, channels), (_, more, of_them)| {
             (connections + more, channels + of_them)
         })
@@ -121,6 +149,7 @@ impl UsageTracker {
         if let Some(limit) = limits.vhost
             && counts.connections_of_vhost(vhost) >= limit
         {
+            counts.refused_connections += 1;
             return Err(not_allowed(format!(
                 "access to vhost '{vhost}' refused for user '{user}': connection limit ({limit}) is reached"
             )));
@@ -128,6 +157,7 @@ impl UsageTracker {
         if let Some(limit) = limits.user
             && counts.of_user(user).0 >= limit
         {
+            counts.refused_connections += 1;
             return Err(not_allowed(format!(
                 "connection refused for user '{user}': user connection limit ({limit}) is reached"
             )));
@@ -193,6 +223,11 @@ impl UsageTracker {
         }
     }
 
+    /// Returns the number of connections that a limit has refused on this node.
+    pub fn refused_connections(&self) -> u64 {
+        self.counts.lock().refused_connections
+    }
+
     /// Stores a peer's usage report. `None` means that its link was lost.
     pub fn set_peer_usage(&self, from: NodeId, usage: Option<Usage>) {
         let others = &mut self.counts.lock().peers;
@@ -242,6 +277,47 @@ impl AccessControl {
         if self.cluster.metadata().table().read().has_limits() {
             self.usage.notify_changed();
         }
+    }
+
+    /// Returns the usage of every limit on connections, channels and queues.
+    pub fn limit_usages(&self) -> Vec<LimitUsage> {
+        use CountLimit::{UserChannels, UserConnections, VhostConnections, VhostQueues};
+        let table = self.cluster.metadata().table().read();
+        let (counts, mut usages) = (self.usage.counts.lock(), Vec::new());
+        let mut add = |limit, owner: &str, used, max: Option<u64>| {
+            usages.extend(max.map(|max| LimitUsage {
+                limit,
+                owner: owner.to_owned(),
+                used,
+                max,
+            }));
+        };
+        for (vhost, _) in table.all_vhost_limits() {
+            let max = |limit| table.effective_vhost_limit(vhost, limit);
+            let (connections, queues) = (
+                counts.connections_of_vhost(vhost),
+                table.queue_count_of(vhost) as u64,
+            );
+            add(
+                VhostConnections,
+                vhost,
+                connections,
+                max(VhostLimit::MaxConnections),
+            );
+            add(VhostQueues, vhost, queues, max(VhostLimit::MaxQueues));
+        }
+        for (user, _) in table.all_user_limits() {
+            let max = |limit| table.effective_user_limit(user, limit);
+            let (connections, channels) = counts.of_user(user);
+            add(
+                UserConnections,
+                user,
+                connections,
+                max(UserLimit::MaxConnections),
+            );
+            add(UserChannels, user, channels, max(UserLimit::MaxChannels));
+        }
+        usages
     }
 
     /// Sends this node's usage to a newly linked peer.

@@ -7,7 +7,9 @@
 //! earlier if nothing has arrived from the peer for several heartbeats.
 
 use super::Cluster;
+use crate::stats::client_load::ClientGrouping;
 use crate::stats::connection_filter::ConnectionFilter;
+use crate::stats::queue_load::QueueRanking;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
@@ -40,6 +42,9 @@ pub enum AdminRequest {
         /// Whether to return only their outlines.
         #[serde(default)]
         outline: bool,
+        /// If set, only the load of each group is returned. Release 1.1.0 lists the connections.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        grouping: Option<ClientGrouping>,
     },
     Node,
     /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.
@@ -93,6 +98,9 @@ pub enum AdminRequest {
     /// The totals of the node's queues in the given virtual hosts, per shard.
     QueueTotals {
         vhosts: BTreeSet<String>,
+        /// If set, the busiest of those queues are listed too. Release 1.1.0 ignores it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ranking: Option<QueueRanking>,
     },
     /// The message counts in the node's replicas of the given shards.
     StoredMessages {

@@ -1,6 +1,7 @@
 //! Node-wide statistics. Sessions and workers update them, and the admin API and metrics read them.
 
 pub mod churn;
+pub mod client_load;
 pub mod connection;
 pub mod connection_filter;
 pub mod deleted_queues;
@@ -10,6 +11,7 @@ pub mod losses;
 pub mod meter;
 pub mod protocol;
 pub mod publish_totals;
+pub mod queue_load;
 pub mod queue_rows;
 pub mod queue_totals;
 pub mod repairs;

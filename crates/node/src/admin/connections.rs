@@ -1,10 +1,10 @@
-//! Lists and counts the client connections of the cluster.
+//! Lists, counts and groups the client connections of the cluster.
 //!
 //! Each node applies the request's filter, so the cost follows the selected connections.
 
 use crate::admin::Admin;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
@@ -12,11 +12,14 @@ use warren_node_clients::registry::{
     ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOutline,
 };
 use warren_node_core::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
+use warren_node_core::stats::client_load::{ClientGrouping, ClientLoad};
 use warren_node_core::stats::connection_filter::{ConnectionFilter, UsedQueues};
 use warren_node_core::stats::protocol::ClientProtocol;
 
 /// Maximum connections per response.
 const CONNECTIONS_PER_PAGE: usize = 1000;
+/// Maximum connections whose load one response has. Each adds at most a name and five numbers.
+const LOADS_PER_PAGE: usize = 10 * CONNECTIONS_PER_PAGE;
 /// How long to wait for local connection tasks to report their status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -30,6 +33,8 @@ pub(super) struct ConnectionPage {
     counted: ConnectionCounts,
     /// The connections that were outlined instead of listed.
     outlines: Vec<ConnectionOutline>,
+    /// The connections that were grouped instead of listed. A name may repeat in a later page.
+    loads: Vec<(String, ClientLoad)>,
 }
 
 /// The form in which a node reports the selected connections.
@@ -38,6 +43,7 @@ enum ReportKind {
     List(ConnectionDetail),
     Outlines(ConnectionDetail),
     Count,
+    Loads(ClientGrouping),
 }
 
 impl Admin {
@@ -91,6 +97,35 @@ impl Admin {
         sum
     }
 
+    /// Returns the load of each group of connections in the cluster, and the nodes that did not
+    /// report all of theirs within `timeout`.
+    pub async fn client_loads(
+        &self,
+        grouping: ClientGrouping,
+        timeout: Duration,
+    ) -> (BTreeMap<String, ClientLoad>, BTreeSet<NodeId>) {
+        let (until, all) = (Instant::now() + timeout, ConnectionFilter::default());
+        let read = |node| self.read_pages(node, &all, ReportKind::Loads(grouping), until);
+        let reports = self.cluster.request_all(read).await;
+        let mut groups = BTreeMap::<String, ClientLoad>::new();
+        let mut incomplete = BTreeSet::from_iter(reports.unresponsive);
+        for (node, page) in reports.responses {
+            for (name, load) in page.loads {
+                *groups.entry(name).or_default() += load;
+            }
+            // Release 1.1.0 lists its connections instead.
+            for info in page.items {
+                match &info.live {
+                    Some(status) => {
+                        *groups.entry(info.group(grouping)).or_default() += status.into()
+                    }
+                    None => drop(incomplete.insert(node)),
+                }
+            }
+        }
+        (groups, incomplete)
+    }
+
     /// Reads all pages of one node.
     async fn read_pages(
         &self,
@@ -99,28 +134,35 @@ impl Admin {
         kind: ReportKind,
         until: Instant,
     ) -> Option<ConnectionPage> {
-        let (mut items, mut outlines, mut after) = (Vec::new(), Vec::new(), 0);
+        let (mut items, mut outlines, mut loads) = (Vec::new(), Vec::new(), Vec::new());
+        let mut after = 0;
         loop {
             let request = AdminRequest::Connections {
                 after,
                 detail: match kind {
                     ReportKind::List(detail) | ReportKind::Outlines(detail) => detail,
-                    ReportKind::Count => ConnectionDetail::default(),
+                    ReportKind::Count | ReportKind::Loads(_) => ConnectionDetail::default(),
                 },
                 only: None,
                 filter: Box::new(filter.clone()),
                 count: matches!(kind, ReportKind::Count),
                 outline: matches!(kind, ReportKind::Outlines(_)),
+                grouping: match kind {
+                    ReportKind::Loads(grouping) => Some(grouping),
+                    ReportKind::List(_) | ReportKind::Outlines(_) | ReportKind::Count => None,
+                },
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
             items.extend(page.items);
             outlines.extend(page.outlines);
+            loads.extend(page.loads);
             match page.more {
                 Some(more) if more > after => after = more,
                 Some(_) | None => {
                     return Some(ConnectionPage {
                         items,
                         outlines,
+                        loads,
                         ..page
                     });
                 }
@@ -160,6 +202,7 @@ impl Admin {
                 filter: Box::default(),
                 count: false,
                 outline: false,
+                grouping: None,
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
             items.extend(page.items);
@@ -192,6 +235,25 @@ impl Admin {
     pub(super) fn count_page(&self, filter: &ConnectionFilter) -> ConnectionPage {
         ConnectionPage {
             counted: self.registry.count(filter),
+            ..ConnectionPage::default()
+        }
+    }
+
+    /// Answers a request for the load of each group.
+    pub(super) fn load_page(
+        &self,
+        after: u64,
+        grouping: ClientGrouping,
+        filter: &ConnectionFilter,
+    ) -> ConnectionPage {
+        let entries = self.registry.select(filter, after, LOADS_PER_PAGE);
+        let (now, mut groups) = (Instant::now(), BTreeMap::<String, ClientLoad>::new());
+        for entry in &entries {
+            *groups.entry(entry.info.group(grouping)).or_default() += entry.load(now);
+        }
+        ConnectionPage {
+            more: entries.get(LOADS_PER_PAGE - 1).map(|last| last.info.number),
+            loads: Vec::from_iter(groups),
             ..ConnectionPage::default()
         }
     }

@@ -168,11 +168,13 @@ pub(crate) async fn execute_request(
             filter,
             count,
             outline,
+            grouping,
         } => {
-            let page = match count {
-                true => admin.count_page(&filter),
-                false if outline => admin.outline_page(after, detail, &filter),
-                false => admin.list_page(after, detail, only, &filter).await,
+            let page = match grouping {
+                Some(grouping) => admin.load_page(after, grouping, &filter),
+                None if count => admin.count_page(&filter),
+                None if outline => admin.outline_page(after, detail, &filter),
+                None => admin.list_page(after, detail, only, &filter).await,
             };
             serde_json::to_vec(&page).ok()
         }
@@ -245,9 +247,8 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.placement.local_lags(ShardId(shard))).ok()
         }
         AdminRequest::Vhosts => serde_json::to_vec(&admin.local_vhost_totals().await).ok(),
-        AdminRequest::QueueTotals { vhosts } => {
-            let report = admin.local_totals_by_shard(&vhosts).await;
-            serde_json::to_vec(&super::queues::counts::TotalsResponse::from(report)).ok()
+        AdminRequest::QueueTotals { vhosts, ranking } => {
+            serde_json::to_vec(&admin.local_totals_by_shard(&vhosts, ranking).await).ok()
         }
         AdminRequest::StoredMessages { shards } => {
             serde_json::to_vec(&admin.local_stored_messages(&shards).await).ok()
@@ -348,6 +349,7 @@ mod tests {
                 only: None,
                 count: false,
                 outline: false,
+                grouping: None,
                 filter,
             }) if filter == Box::default()
         ));

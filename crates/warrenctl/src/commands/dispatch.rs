@@ -11,17 +11,21 @@ use super::topology::{binding, exchange, limit, parameter, policy, queue, stream
 use super::users::{auth, password, permission, topic_permission, user};
 use super::{
     Context, backup, cluster, definitions, doctor, links, message, migrate, rabbitmqctl, routing,
-    trace,
+    top, trace,
 };
 use crate::cli::{Arguments, Noun};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::{local_node, output, profile, tool_name};
 
-/// Runs the command, repeatedly if `--watch` is set. `verb` is the name of the innermost
-/// subcommand.
+/// Runs the command, repeatedly if it is `top` or `--watch` is set. `verb` is the name of the
+/// innermost subcommand.
 pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
-    let Some(interval) = arguments.watch else {
+    let mut watch = arguments.watch;
+    if let Noun::Top(options) = &arguments.noun {
+        watch = options.interval(watch)?;
+    }
+    let Some(interval) = watch else {
         return run_once(arguments);
     };
     if !is_read_only(&arguments.noun) {
@@ -59,6 +63,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     let context = || new_context(arguments);
     let result = match &arguments.noun {
         Noun::Doctor(options) => doctor::run(&context()?, options),
+        Noun::Top(options) => top::run(context()?, options),
         Noun::Trace(options) => trace::run(&context()?, options),
         Noun::Cluster(cluster::Verb::New(options)) => new_cluster::run(options, arguments.quiet),
         Noun::Cluster(verb) => cluster::run(&context()?, verb),

@@ -45,7 +45,8 @@ pub fn list(
 /// Arguments that identify a resource in a virtual host.
 #[derive(Debug, clap::Args)]
 pub struct VhostResource {
-    /// Name of the queue, exchange or policy.
+    /// The name, whose help depends on the command.
+    #[arg(help = crate::help::SHARED_NAME_HELP)]
     pub name: String,
     /// Virtual host.
     #[arg(long, default_value = "/")]

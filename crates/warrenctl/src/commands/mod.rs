@@ -19,6 +19,7 @@ mod preview;
 pub mod rabbitmqctl;
 mod read_only;
 pub mod routing;
+pub mod top;
 pub mod topology;
 pub mod trace;
 pub mod users;

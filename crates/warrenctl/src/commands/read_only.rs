@@ -13,7 +13,7 @@ use crate::cli::Noun;
 /// node does not count.
 pub(super) fn is_read_only(noun: &Noun) -> bool {
     match noun {
-        Noun::Doctor(_) | Noun::Check(_) => true,
+        Noun::Doctor(_) | Noun::Top(_) | Noun::Check(_) => true,
         Noun::Trace(_)
         | Noun::Definitions(_)
         | Noun::Backup(_)

@@ -14,5 +14,6 @@ pub(crate) mod ring_settings;
 pub(super) mod routes;
 mod schemas;
 pub(crate) mod status;
+mod top;
 pub(crate) mod totals;
 pub(crate) mod watermarks;

@@ -2,17 +2,18 @@
 
 use super::{
     feature_flags, log, log_level, lost_shards, membership, nodes, overview, replicas, ring,
-    ring_settings, schemas, status, totals, watermarks,
+    ring_settings, schemas, status, top, totals, watermarks,
 };
 use crate::auth::rights::AccessRule::{Administrator, Monitor, User, Vhost};
 use crate::route::Consistency::{Linearizable, Local};
 use crate::route::ResponseKind::{Array, Done, List, One};
 use crate::route::query::Query;
 use crate::route::query::Samples::{Lengths, MessageRates};
-use crate::route::schema::{count, typed};
+use crate::route::schema::{choice, count, typed};
 use crate::route::{Route, delete, get, post, put};
 use warren_api_types::cluster::{Cluster, ForgottenNode, Log, Membership, StartedDrain};
 use warren_api_types::ring::{Plan, QuorumStatus, Replicas, Ring, ShardRecovery};
+use warren_api_types::top::{Top, TopView};
 
 const FORCE_DRAIN: Query = Query::flag(
     "force",
@@ -36,6 +37,13 @@ fn node_routes() -> Vec<Route> {
         get("/api/overview", overview::overview, User, Local)
             .describe("Get cluster-wide totals and rates", One(schemas::overview))
             .samples(&[Lengths, MessageRates]),
+        get("/api/top", top::get, Monitor, Local)
+            .describe("List the busiest virtual hosts, users, clients, queues or shards", One(typed::<Top>))
+            .query([
+                Query::new("by", || choice(&TopView::NAMES), "The view; default vhost"),
+                Query::text("sort", "A rate, or connections or messages if the view has them; by default, publishes and deliveries together"),
+                Query::new("count", count, "Maximum number of rows; default 20, from 1 to 1000"),
+            ]),
         get("/api/cluster-name", overview::cluster_name, User, Local)
             .describe("Get the cluster name", One(schemas::name)),
         put("/api/cluster-name", overview::rename_cluster, Administrator, Local)

@@ -308,6 +308,7 @@ impl QueueRows {
             });
         }
         if let QueueLocation::Shard(shard) = queue.place {
+            fields.put("shard", || shard.0);
             self.put_replicas(shard, table, fields);
             fields.put("leader", || node.filter(|_| is_running));
         }

@@ -31,6 +31,7 @@ pub(crate) fn queue() -> Schema {
         .field("exclusive", boolean())
         .field("state idle_since", text())
         .field("node leader", text().nullable())
+        .explained("shard", integer(), "The shard that stores the queue, unless it is in memory")
         .field("members online", array(text()))
         .field("delivery_limit", either(integer(), choice(&["unlimited"])))
         .flatten(queue_totals())

@@ -1,5 +1,5 @@
 //! Collects message and consumer counts from queue leaders across the cluster: the rows of queue
-//! listings, and the totals of the overview.
+//! listings, the totals of the overview, and the busiest queues.
 
 use crate::admin::Admin;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use warren_model::{NodeId, QueueId, ShardId};
 use warren_node_core::cluster::directory::leader_directory::LeaderDirectory;
 use warren_node_core::cluster::directory::leaders::AnnouncedLeader;
 use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::stats::queue_load::{QueueLoad, QueueRanking, RankedQueue};
 use warren_node_core::stats::queue_rows::{self, QueueStats, QueueStatsReport};
 use warren_node_core::stats::queue_totals::MessageTotals;
 use warren_node_core::tasks::SpawnBoxed as _;
@@ -43,34 +44,26 @@ pub struct QueueCounts {
     shard_totals: BTreeMap<ShardId, MessageTotals>,
     /// The totals of each node's unreplicated queues.
     node_totals: BTreeMap<NodeId, MessageTotals>,
+    /// The busiest queues of each node, if they were requested.
+    busiest: BTreeMap<NodeId, Vec<RankedQueue>>,
 }
 
 /// A request to the queue leaders.
 #[derive(Clone, Copy)]
 enum Query<'a> {
     Rows(WantedRows<'a>),
-    /// The totals of these virtual hosts.
-    Totals(&'a BTreeSet<String>),
+    /// The totals of these virtual hosts, and optionally their busiest queues.
+    Totals(&'a BTreeSet<String>, Option<QueueRanking>),
 }
 
 /// The response to [`AdminRequest::QueueTotals`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TotalsResponse {
-    led_shards: Vec<u16>,
-    totals: Vec<(Option<u16>, MessageTotals)>,
-}
-
-impl From<QueueStatsReport> for TotalsResponse {
-    fn from(report: QueueStatsReport) -> Self {
-        let totals = report.totals.into_iter();
-        Self {
-            led_shards: report.led_shards.iter().map(|shard| shard.0).collect(),
-            totals: totals
-                .map(|(shard, totals)| (shard.map(|s| s.0), totals))
-                .collect(),
-        }
-    }
+    pub(super) led_shards: Vec<u16>,
+    pub(super) totals: Vec<(Option<u16>, MessageTotals)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) busiest: Option<Vec<RankedQueue>>,
 }
 
 impl From<TotalsResponse> for QueueStatsReport {
@@ -102,6 +95,41 @@ impl QueueCounts {
             sum.add(totals);
         }
         sum
+    }
+
+    /// Returns the result of [`Admin::queue_loads`] for each shard with its leader, and then for the
+    /// unreplicated queues of each node.
+    pub fn totals_by_leader(
+        &self,
+    ) -> impl Iterator<Item = (Option<ShardId>, NodeId, &MessageTotals)> {
+        let shards = self
+            .shard_totals
+            .iter()
+            .filter_map(|(shard, totals)| Some((Some(*shard), *self.leaders.get(shard)?, totals)));
+        let nodes = self.node_totals.iter();
+        shards.chain(nodes.map(|(node, totals)| (None, *node, totals)))
+    }
+
+    /// Returns the busiest queues that [`Admin::queue_loads`] has found, each after its leader.
+    pub fn busiest_queues(
+        &self,
+        table: &Table,
+        ranking: QueueRanking,
+    ) -> Vec<(NodeId, RankedQueue)> {
+        let leader_of = |id: u64| match table.queue_by_id(QueueId(id))?.place {
+            QueueLocation::Shard(shard) => self.leaders.get(&shard).copied(),
+            QueueLocation::Node(node, _) => Some(node),
+        };
+        // During a transfer, both leaders may have reported a queue.
+        let led = self.busiest.iter().flat_map(|(node, queues)| {
+            queues
+                .iter()
+                .filter(|(id, _)| leader_of(*id) == Some(*node))
+        });
+        let selected = ranking.select(led.copied().collect()).into_iter();
+        selected
+            .filter_map(|queue| Some((leader_of(queue.0)?, queue)))
+            .collect()
     }
 
     /// Returns the node that reported on the queues at `location`, or `None` if no node did. Queues
@@ -201,13 +229,29 @@ impl Admin {
     /// Like [`Self::queue_counts`], but collects only [the totals](QueueCounts::total) of the queues in
     /// `vhosts`.
     pub async fn queue_totals(&self, vhosts: &BTreeSet<String>, timeout: Duration) -> QueueCounts {
-        self.collect_counts(Query::Totals(vhosts), timeout).await
+        self.collect_counts(Query::Totals(vhosts, None), timeout)
+            .await
+    }
+
+    /// Like [`Self::queue_totals`] for all virtual hosts. With a `ranking`, each node adds its
+    /// [busiest queues](QueueCounts::busiest_queues).
+    pub async fn queue_loads(
+        &self,
+        ranking: Option<QueueRanking>,
+        timeout: Duration,
+    ) -> QueueCounts {
+        let vhosts = {
+            let table = self.cluster.metadata().table().read();
+            table.vhosts().map(str::to_owned).collect()
+        };
+        self.collect_counts(Query::Totals(&vhosts, ranking), timeout)
+            .await
     }
 
     async fn collect_counts(&self, query: Query<'_>, timeout: Duration) -> QueueCounts {
         let ids = match query {
             Query::Rows(WantedRows::Queues(ids)) => Some(ids),
-            Query::Rows(WantedRows::Selected(_)) | Query::Totals(_) => None,
+            Query::Rows(WantedRows::Selected(_)) | Query::Totals(..) => None,
         };
         let started = Instant::now();
         let leader_wait = timeout.min(LEADER_WAIT_MAX);
@@ -275,40 +319,66 @@ impl Admin {
             let requested_shards = ids.as_deref().map(|ids| self.shards_of(Some(ids)));
             let own_rows = |ids| Query::Rows(WantedRows::Queues(ids));
             let query = ids.as_deref().map_or(query, own_rows);
-            let mut report = self.query_node(node, query, timeout).await;
+            let (mut report, busiest) = self.query_node(node, query, timeout).await.unzip();
             // The node may have just taken over another shard. Its report omits that shard's
             // queues, which would then count as empty.
             if let Some((report, shards)) = report.as_mut().zip(requested_shards) {
                 report.led_shards.retain(|shard| shards.contains(shard));
             }
-            (node, report)
+            (node, report, busiest)
         });
-        for (node, report) in join_all(pending).await {
+        for (node, report, busiest) in join_all(pending).await {
             counts.add(node, report);
+            counts.busiest.extend(busiest.map(|queues| (node, queues)));
         }
     }
 
+    /// Returns a node's report, and its busiest queues if the query asks for them.
     async fn query_node(
         &self,
         node: NodeId,
         query: Query<'_>,
         timeout: Duration,
-    ) -> Option<QueueStatsReport> {
+    ) -> Option<(QueueStatsReport, Vec<RankedQueue>)> {
         let (cluster, is_local) = (&self.cluster, node == self.cluster.id());
-        match query {
-            Query::Rows(rows) if is_local => Some(self.local_report(rows).await),
-            Query::Rows(rows) => queue_reports::remote_report(cluster, node, rows, timeout).await,
-            Query::Totals(vhosts) if is_local => Some(self.local_totals_by_shard(vhosts).await),
-            Query::Totals(vhosts) => {
-                let vhosts = vhosts.clone();
-                let (request, until) = (
-                    AdminRequest::QueueTotals { vhosts },
-                    Instant::now() + timeout,
-                );
-                let response: TotalsResponse = cluster.admin_request(node, &request, until).await?;
-                Some(response.into())
+        let (vhosts, ranking) = match query {
+            Query::Rows(rows) if is_local => {
+                return Some((self.local_report(rows).await, Vec::new()));
             }
-        }
+            Query::Rows(rows) => {
+                let report = queue_reports::remote_report(cluster, node, rows, timeout).await?;
+                return Some((report, Vec::new()));
+            }
+            Query::Totals(vhosts, ranking) => (vhosts, ranking),
+        };
+        let until = Instant::now() + timeout;
+        let mut response: TotalsResponse = if is_local {
+            self.local_totals_by_shard(vhosts, ranking).await
+        } else {
+            let vhosts = vhosts.clone();
+            let request = AdminRequest::QueueTotals { vhosts, ranking };
+            cluster.admin_request(node, &request, until).await?
+        };
+        let busiest = match (response.busiest.take(), ranking) {
+            (None, Some(ranking)) => self.rank_rows_of(node, ranking, until).await?,
+            (busiest, _) => busiest.unwrap_or_default(),
+        };
+        Some((response.into(), busiest))
+    }
+
+    /// Ranks the queues of a node of release 1.1.0, which can only list them all.
+    async fn rank_rows_of(
+        &self,
+        node: NodeId,
+        ranking: QueueRanking,
+        until: Instant,
+    ) -> Option<Vec<RankedQueue>> {
+        let all = WantedRows::Selected(QueueSelection::All);
+        let left = until.saturating_duration_since(Instant::now());
+        let report = queue_reports::remote_report(&self.cluster, node, all, left).await?;
+        let rows = report.queues.iter();
+        let loads = rows.map(|(id, counts, stats)| (id.0, QueueLoad::of_queue(counts, stats)));
+        Some(ranking.select(loads.collect()))
     }
 }
 

@@ -1,10 +1,12 @@
 //! Sums the statistics of the queues that this node leads. The cost follows the number of active
 //! queues, because each leader has the totals of its idle ones ready.
 
+use super::counts::TotalsResponse;
 use crate::admin::Admin;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_node_core::stats::meter::add_stats;
-use warren_node_core::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
+use warren_node_core::stats::queue_load::{QueueLoad, QueueRanking};
+use warren_node_core::stats::queue_rows::{GroupReport, QueueStats, QueueStatsEntry};
 use warren_node_core::stats::queue_totals::{MessageTotals, NodeQueueTotals};
 use warren_node_shards::worker::queue_reports;
 use warren_queue::stats::{QueueMaxima, QueueSelection, QueueSums};
@@ -49,27 +51,49 @@ impl Admin {
         totals
     }
 
-    /// Returns a report without rows that has the totals of this node's queues in `vhosts`.
+    /// Returns the totals of this node's queues in `vhosts`, and the busiest of them if requested.
     pub(crate) async fn local_totals_by_shard(
         &self,
         vhosts: &BTreeSet<String>,
-    ) -> QueueStatsReport {
-        let mut report = QueueStatsReport::default();
-        for group in self.active_groups().await {
+        ranking: Option<QueueRanking>,
+    ) -> TotalsResponse {
+        let (mut report, mut loads) = (TotalsResponse::default(), Vec::new());
+        let longest_max = ranking.map_or(0, |ranking| ranking.count);
+        let groups =
+            queue_reports::group_reports(&self.workers, QueueSelection::Active, longest_max);
+        for group in groups.await {
+            // Without a quorum, another node may have taken over.
+            let is_ranked = ranking.is_some() && group.has_quorum;
             let mut totals = MessageTotals::default();
             for (vhost, sums) in &group.idle.vhosts {
                 if vhosts.contains(&**vhost) {
                     totals.add_idle(sums);
                 }
             }
-            self.visit_rows(&group.rows, |queue, (_, counts, stats)| {
+            self.visit_rows(&group.rows, |queue, (id, counts, stats)| {
                 if vhosts.contains(queue.vhost) {
                     totals.add_queue(counts, stats);
+                    loads.extend(is_ranked.then(|| (id.0, QueueLoad::of_queue(counts, stats))));
                 }
             })
             .await;
-            report.led_shards.extend(group.led_shard());
-            report.totals.push((group.shard, totals));
+            if is_ranked {
+                let table = self.cluster.metadata().table().read();
+                for (id, counts) in &group.idle.longest {
+                    if table
+                        .queue_by_id(*id)
+                        .is_some_and(|queue| vhosts.contains(queue.vhost))
+                    {
+                        loads.push((id.0, QueueLoad::of_queue(counts, &QueueStats::default())));
+                    }
+                }
+            }
+            report
+                .led_shards
+                .extend(group.led_shard().map(|shard| shard.0));
+            report
+                .totals
+                .push((group.shard.map(|shard| shard.0), totals));
         }
         // Like unreplicated queues, these counters belong to the node and to no shard.
         let mut outcomes = MessageTotals::default();
@@ -79,6 +103,7 @@ impl Admin {
             }
         }
         report.totals.push((None, outcomes));
+        report.busiest = ranking.map(|ranking| ranking.select(loads));
         report
     }
 

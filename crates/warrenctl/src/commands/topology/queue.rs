@@ -36,7 +36,7 @@ const COLUMNS: [&str; 11] = [
 ];
 const PARKED: &str = "messages_parked";
 /// Further columns of the tables for people. Scripts may rely on the columns of the other formats.
-const TABLE_COLUMNS: [&str; 2] = ["type", PARKED];
+const TABLE_COLUMNS: [&str; 3] = ["shard", "type", PARKED];
 const WIDE_ONLY: [&str; 4] = ["exclusive", "auto_delete", "arguments", PARKED];
 
 /// Subcommands of `warrenctl queue`.
@@ -325,10 +325,12 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
                 .is_some_and(|name| pattern.is_match(name))
         });
     }
-    // Whole names matter more than the type.
+    // Whole names matter more than these columns.
     let mut wide_only = WIDE_ONLY.to_vec();
-    if !Context::fits(&columns, &wide_only, listing::rows(&response, &path)?) {
-        wide_only.push("type");
+    for column in ["type", "shard"] {
+        if !Context::fits(&columns, &wide_only, listing::rows(&response, &path)?) {
+            wide_only.push(column);
+        }
     }
     context.print_narrowed_list(&response, &path, &columns, &wide_only)?;
     // The column would leave too little room for the names.
