@@ -44,6 +44,11 @@ pub(super) async fn write(out: &mut Exposition, node: &Node, process: &NodeInfo)
         process.connections,
     );
     write_churn(out, process);
+    out.counter(
+        "warren_connections_refused_total",
+        "Connections refused by the max-connections of a virtual host or a user",
+        node.access().usage.refused_connections(),
+    );
     let channels = node.admin().local_connection_counts().channels;
     out.gauge("rabbitmq_channels", "Open channels", channels);
     let consumers = of_channels.consumers;

@@ -1,12 +1,13 @@
-//! The metrics that name virtual hosts, which tenants must not see: their limits, holdings and blocks.
+//! The metrics that name virtual hosts or users, which tenants must not see: their limits, holdings and blocks.
 
 use crate::exposition::Exposition;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_node::{Node, Resource, VhostUsage};
+use warren_node::{CountLimit, Node, Resource, VhostUsage};
 
 pub(super) fn write(out: &mut Exposition, node: &Node) {
     let usages = node.alarms().all_vhost_usage();
     write_limits(out, node, &usages);
+    write_counts(out, node);
     write_holdings(out, node);
     write_blocks(out, node, &usages);
 }
@@ -29,6 +30,31 @@ fn write_limits(out: &mut Exposition, node: &Node, usages: &BTreeMap<String, Vho
     out.family(name, "counter", help);
     for (vhost, time) in node.throttled_times() {
         out.sample(name, &[("vhost", &vhost)], time.as_secs_f64());
+    }
+}
+
+/// Writes the usage of each limit on connections, channels and queues.
+fn write_counts(out: &mut Exposition, node: &Node) {
+    let usages = node.access().limit_usages();
+    for (limit, label, objects) in [
+        (CountLimit::VhostConnections, "vhost", "connections"),
+        (CountLimit::VhostQueues, "vhost", "queues"),
+        (CountLimit::UserConnections, "user", "connections"),
+        (CountLimit::UserChannels, "user", "channels"),
+    ] {
+        let of_limit = || usages.iter().filter(|usage| usage.limit == limit);
+        let name = format!("warren_{label}_{objects}");
+        let help =
+            format!("The cluster's {objects} that count towards the {label}'s max-{objects}");
+        out.family(&name, "gauge", &help);
+        for usage in of_limit() {
+            out.sample(&name, &[(label, &usage.owner)], usage.used);
+        }
+        let name = format!("{name}_limit");
+        out.family(&name, "gauge", &format!("The {label}'s max-{objects}"));
+        for usage in of_limit() {
+            out.sample(&name, &[(label, &usage.owner)], usage.max);
+        }
     }
 }
 
