@@ -44,6 +44,8 @@ impl FeatureLevel {
     pub const BATCHED_GETS: FeatureLevel = FeatureLevel(12);
     /// A classic queue may deliver a message that was published without confirms before its commit.
     pub const EARLY_DELIVERY: FeatureLevel = FeatureLevel(12);
+    /// A change names its user's login backend, so that users can find their own changes.
+    pub const CHANGE_OWNERS: FeatureLevel = FeatureLevel(12);
 }
 
 impl Default for FeatureLevel {
