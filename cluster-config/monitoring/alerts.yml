@@ -219,7 +219,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A message has waited for {{ $value | humanizeDuration }} in a queue on {{ $labels.instance }}"
-          description: "Run `warrenctl queue list --sort=-oldest_message_age_ms`; the affected queue is listed first. Its consumers are missing or too slow, or the queue is paused."
+          description: "Run `warrenctl queue list --sort=-oldest_message_age_ms`; the affected queue is listed first. Its consumers are missing or too slow, unless the queue is paused or throttled by its delivery rate."
 
       - alert: WarrenParkedMessages
         expr: warren_queue_messages_parked{queue=""} > 0
