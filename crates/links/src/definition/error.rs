@@ -41,6 +41,8 @@ pub(crate) enum Problem {
         "the virtual host has more than {0} links of users who are not administrators, so this one does not run, and further ones neither run nor are listed; a link counts several times if its exchange has many bindings; narrow the policies, remove bindings, or raise links.max_per_vhost"
     )]
     OverLimit(usize),
+    #[error("the destination is the source queue, so its messages would circle; choose another")]
+    Loop,
     #[error("is required")]
     Missing,
     #[error("is not a known key")]

@@ -71,11 +71,15 @@ impl Parameter {
         }
     }
 
-    /// Checks that `settings` allow every host and file in the URIs.
+    /// Checks that the links may be started: `settings` allow every host and file in the URIs, and a
+    /// shovel does not feed its own source. Parsing accepts both, because stored values may have them.
     ///
     /// # Errors
-    /// Names the first key that is not allowed.
+    /// Names the first problem.
     pub fn check_allowed(&self, settings: &Settings) -> Result<(), DefinitionError> {
+        if matches!(self, Self::Shovel(shovel) if shovel.feeds_its_source()) {
+            return Err(DefinitionError::of_value(Problem::Loop));
+        }
         self.uri_lists().into_iter().try_for_each(|(key, uris)| {
             let mut addresses = uris.iter().filter_map(|uri| uri.address.as_ref());
             let checked = addresses.try_for_each(|address| settings.check(address).map(drop));

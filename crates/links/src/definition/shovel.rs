@@ -5,10 +5,11 @@ use super::error::Problem;
 use super::fields::Fields;
 use super::overrides::PropertyOverrides;
 use super::section_overrides::SectionOverrides;
-use super::uri::Uris;
+use super::uri::{Uri, Uris};
 use super::{AckMode, DefinitionError, TransferOptions};
 use crate::host::LocalRouting;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Older spellings of keys, each with the current one.
@@ -203,6 +204,21 @@ impl Shovel {
         let mut uris = self.source_uris.iter().chain(self.destination_uris.iter());
         uris.all(|uri| uri.address.is_none() && uri.vhost_or("/") == vhost)
             .then(|| name.clone())
+    }
+
+    /// Returns whether the definition alone shows that messages would return to the source queue.
+    pub(super) fn feeds_its_source(&self) -> bool {
+        let destination = match &self.destination {
+            Destination::Queue { name, .. } => Some(name),
+            // The default exchange routes by the queue's name.
+            Destination::Exchange { name, key } => {
+                key.as_ref().filter(|_| name.as_deref() == Some(""))
+            }
+        };
+        let sources: BTreeSet<_> = self.source_uris.iter().map(Uri::site).collect();
+        let mut destinations = self.destination_uris.iter();
+        matches!(&self.source, Source::Queue { name, .. } if Some(name) == destination)
+            && destinations.any(|uri| sources.contains(&uri.site()))
     }
 
     /// Returns whether the shovel deletes itself after a number of messages.

@@ -185,3 +185,22 @@ fn invalid_amqp10_shovel_names_the_key() {
     }
     assert!(shovel(json!({"src-uri": "amqp://h?sasl=anon"})).is_err());
 }
+
+#[test]
+fn shovel_into_its_source_is_parsed_but_not_allowed() {
+    let is_loop = |changes: Value| shovel(changes).unwrap().feeds_its_source();
+    let same_queue = |source: &str, destination: Value| {
+        is_loop(json!({"src-uri": source, "dest-uri": destination, "dest-queue": "a"}))
+    };
+    assert!(same_queue("amqp://", json!("amqp:///%2F")));
+    assert!(same_queue(
+        "amqp://u:p@H/v",
+        json!(["amqp://g", "amqp://h:5672/v"])
+    ));
+    assert!(!same_queue("amqp://", json!("amqp:///v")));
+    assert!(!same_queue("amqp://h", json!(["amqp://h:5673", "amqp://"])));
+    let through = |exchange| {
+        is_loop(json!({"dest-queue": null, "dest-exchange": exchange, "dest-exchange-key": "a"}))
+    };
+    assert!(through("") && !through("amq.direct") && !is_loop(json!({})));
+}

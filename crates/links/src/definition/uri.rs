@@ -225,6 +225,18 @@ impl Uri {
         };
         self.vhost.as_deref().unwrap_or(default)
     }
+
+    /// Returns the parts of a shovel's URI that select a broker and its virtual host. A proxy may
+    /// select the broker by the name in the TLS or AMQP 1.0 handshake.
+    pub(super) fn site(&self) -> impl Ord + '_ {
+        let broker = self.address.as_ref().map(|address| {
+            let tls = address.tls.as_ref();
+            let server_name = tls.and_then(|tls| tls.server_name.as_ref());
+            let hostname = self.options.amqp10.hostname.as_ref();
+            (&address.host, address.port, server_name, hostname)
+        });
+        (broker, self.vhost_or("/"))
+    }
 }
 
 fn parse_vhost(path: &str) -> Result<Option<String>, UriError> {
