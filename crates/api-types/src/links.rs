@@ -146,6 +146,9 @@ pub struct LinkStatus {
     pub dropped: u64,
     /// `running`, `flow` while the destination refuses messages, or `blocked` during its alarm.
     pub blocked_status: String,
+    /// Why and for how long the link has forwarded nothing, if that has lasted for 10 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<String>,
     /// The part that has failed, such as `source` or `permissions`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_end: Option<String>,

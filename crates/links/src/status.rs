@@ -3,6 +3,12 @@
 use crate::definition::uri::{Uri, Uris};
 use crate::plan::LinkId;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A link is stuck once its destination has accepted nothing for this long. A shorter wait is
+/// ordinary back pressure from a queue that its consumers are draining.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// One end of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -99,6 +105,12 @@ pub struct Status {
     pub is_blocked: bool,
     /// Whether the destination has nacked messages that await another try.
     pub is_refused: bool,
+    /// Since when the destination has blocked or refused every pending message.
+    #[serde(skip)]
+    pub stalled_at: Option<Instant>,
+    /// The seconds since then, if the link is stuck. Set in a [`Report`], because the clocks of
+    /// nodes differ.
+    pub stuck_s: Option<u64>,
     /// Whether the link is paused because an author lacks a permission. The phase has the reason.
     pub lacks_permission: bool,
     /// The messages that depend on the link.
@@ -118,6 +130,33 @@ pub struct Backlog {
 }
 
 impl Status {
+    /// Starts or ends the stall, after the other fields have been updated.
+    pub(crate) fn track_stall(&mut self, has_forwarded: bool) {
+        let is_stalled = self.pending > 0 && (self.is_blocked || self.is_refused);
+        let since = self.stalled_at.filter(|_| !has_forwarded);
+        self.stalled_at = is_stalled.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// Returns the status for a [`Report`].
+    pub(crate) fn reported(&self) -> Self {
+        let stall = self.stalled_at.map(|since| since.elapsed());
+        let stall = stall.filter(|stall| *stall >= STUCK_AFTER);
+        Self {
+            stuck_s: stall.map(|stall| stall.as_secs()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the counters, which outlast a pause, without any other state.
+    pub fn counters(&self) -> Self {
+        Self {
+            forwarded: self.forwarded,
+            unroutable: self.unroutable,
+            dropped: self.dropped,
+            ..Self::default()
+        }
+    }
+
     /// Returns the source and destination URIs that the link uses or last tried.
     pub fn uris<'a>(&self, sources: &'a Uris, destinations: &'a Uris) -> [&'a Uri; 2] {
         let source = sources.pick(self.source_attempt.unwrap_or(self.attempt));

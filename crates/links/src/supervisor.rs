@@ -12,7 +12,7 @@
 
 use crate::definition::DefinitionError;
 use crate::host::Host;
-use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
+use crate::plan::{Definition, Link, LinkId, LinkKind, Plan, Runner};
 use crate::run::{
     Batches, DRAIN_TIMEOUT, FormerQueues, LargeMessageAllowance, PublishTurns, QueueCleanup, Stop,
     Task,
@@ -43,12 +43,27 @@ struct Running {
     task: Arc<Task>,
     definition: Result<Definition, DefinitionError>,
     handle: JoinHandle<()>,
+    /// Whether the task is stopping because an operator has paused the link.
+    is_pausing: bool,
+}
+
+impl Running {
+    fn report(&self, status: Status) -> Report {
+        Report {
+            id: self.task.id.clone(),
+            revision: self.task.revision,
+            status,
+        }
+    }
 }
 
 /// The links of one node.
 pub struct Supervisor {
     host: Arc<dyn Host>,
     running: Mutex<BTreeMap<LinkId, Running>>,
+    /// The counters of the links that ran here until they were paused. Locked after `running`, and
+    /// has none of its keys.
+    paused: Mutex<BTreeMap<LinkId, Report>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     turns: PublishTurns,
     batches: Batches,
@@ -69,6 +84,7 @@ impl Supervisor {
         Self {
             host,
             running: Mutex::default(),
+            paused: Mutex::default(),
             totals: Arc::default(),
             turns: PublishTurns::default(),
             batches: Batches::default(),
@@ -102,6 +118,7 @@ impl Supervisor {
             let has_states = self.host.table().has_link_states();
             if !has_states && self.running.lock().is_empty() {
                 (plan, planned_version) = (Plan::default(), None);
+                self.paused.lock().clear();
                 cleanup.update(&self.host, &plan);
                 self.wake.notified().await;
                 continue;
@@ -150,17 +167,33 @@ impl Supervisor {
     fn reconcile(&self, plan: &Plan) {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
-        running.retain(|_, link| !link.handle.is_finished());
+        let mut paused = self.paused.lock();
+        for (id, link) in running.extract_if(.., |_, link| link.handle.is_finished()) {
+            if link.is_pausing {
+                let status = link.task.status.lock().counters();
+                paused.insert(id, link.report(status));
+            }
+        }
+        paused.retain(|id, report| {
+            let link = plan.links.get(id);
+            link.filter(|link| link.revision == report.revision)
+                .is_some_and(|link| link.runner == Runner::Paused || runs_here(link))
+        });
         self.allowances
             .lock()
             .retain(|_, allowance| allowance.is_shared());
         for (
             id,
             Running {
-                task, definition, ..
+                task,
+                definition,
+                is_pausing,
+                ..
             },
-        ) in running.iter()
+        ) in running.iter_mut()
         {
+            let planned = plan.links.get(id);
+            *is_pausing |= planned.is_some_and(|link| link.runner == Runner::Paused);
             let is_current = |link: &Link| {
                 runs_here(link)
                     && link.revision == task.revision
@@ -169,7 +202,7 @@ impl Supervisor {
             };
             if plan.is_removed(id) {
                 task.request_stop(Stop::Removed);
-            } else if !plan.links.get(id).is_some_and(is_current) {
+            } else if !planned.is_some_and(is_current) {
                 task.request_stop(Stop::Suspended);
             }
         }
@@ -179,17 +212,19 @@ impl Supervisor {
         }
         for (id, link) in &plan.links {
             if !running.contains_key(id) && runs_here(link) {
-                running.insert(id.clone(), self.start(id, link));
+                let counters = paused.remove(id).map(|report| report.status);
+                let started = self.start(id, link, counters.unwrap_or_default());
+                running.insert(id.clone(), started);
             }
         }
     }
 
-    fn start(&self, id: &LinkId, link: &Link) -> Running {
+    fn start(&self, id: &LinkId, link: &Link, counters: Status) -> Running {
         let status = Status {
             since: self.host.unix_time(),
             // Spreads links over the URIs of a list.
             attempt: id.short().into(),
-            ..Status::default()
+            ..counters
         };
         let task = Arc::new(Task {
             id: id.clone(),
@@ -217,6 +252,7 @@ impl Supervisor {
             handle,
             definition: link.definition.clone(),
             task,
+            is_pausing: false,
         }
     }
 
@@ -263,26 +299,35 @@ impl Supervisor {
 
     /// Returns the status of up to `limit` of this node's links, in order, starting behind `after`.
     pub fn reports(&self, after: Option<&LinkId>, limit: usize) -> Vec<Report> {
-        let range = (
-            after.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        );
         let running = self.running.lock();
-        let reports = running
-            .range::<LinkId, _>(range)
-            .take(limit)
-            .map(|(id, link)| Report {
-                id: id.clone(),
-                revision: link.task.revision,
-                status: link.task.status.lock().clone(),
-            });
+        let links = values_after(&running, after).take(limit);
+        let reports = links.map(|link| link.report(link.task.status.lock().reported()));
         reports.collect()
+    }
+
+    /// Like [`Self::reports`], but includes the links that ran here until they were paused.
+    pub fn reports_with_paused(&self, after: Option<&LinkId>, limit: usize) -> Vec<Report> {
+        let mut reports = self.reports(after, limit);
+        let paused = self.paused.lock();
+        reports.extend(values_after(&paused, after).take(limit).cloned());
+        reports.sort_by(|a, b| a.id.cmp(&b.id));
+        reports.truncate(limit);
+        reports
     }
 
     /// Returns this node's counters for one kind of link.
     pub fn totals(&self, kind: LinkKind) -> Totals {
         self.totals.lock().get(&kind).copied().unwrap_or_default()
     }
+}
+
+fn values_after<'a, T>(
+    links: &'a BTreeMap<LinkId, T>,
+    after: Option<&LinkId>,
+) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let range = links.range::<LinkId, _>((start, Bound::Unbounded));
+    range.map(|(_, value)| value)
 }
 
 /// Runs `work`, or abandons it and returns `None` once the lease is lost.

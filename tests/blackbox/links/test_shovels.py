@@ -58,6 +58,31 @@ def test_messages_move_in_order(cluster, site, ack_mode):
     until(lambda: site.counts("a") == (0, 0))
 
 
+def test_counters_outlast_a_pause(site):
+    site.fill("a", numbered(0, 2))
+    site.put("shovel", "s", a_to_b(site))
+    site.await_shovel(forwarded=2, pending=0)
+    site.api.put("shovels", "vhost", site.vhost, "s", "pause")
+    until(lambda: site.counts("a") == (0, 0))
+    site.await_shovel(state="paused", forwarded=2)
+    site.fill("a", numbered(2, 3))
+    site.api.put("shovels", "vhost", site.vhost, "s", "resume")
+    site.await_shovel(state="running", forwarded=3)
+
+
+def test_shovel_into_its_source_is_refused_but_can_be_imported_and_edited(site):
+    loop = a_to_b(site, dest_queue="a")
+    assert "the destination is the source queue" in refusal(site.api, site, loop)
+    file = {"parameters": [{"component": "shovel", "name": "s", "value": loop}]}
+    report = site.api.request("POST", "definitions", site.vhost, body=file, query="report=true")[1]
+    assert "cannot run: the destination is the source queue" in report["without_effect"][0]["what"]
+    site.await_shovel(state="paused", src_queue="a", dest_queue="a")
+    with pytest.raises(ApiError, match="the destination is the source queue"):
+        site.api.put("shovels", "vhost", site.vhost, "s", "resume")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": a_to_b(site)})
+    site.await_shovel(dest_queue="b")
+
+
 @pytest.mark.parametrize(("limit", "moved"), [(7, 7), (0, 0), ("queue-length", 30)])
 def test_shovel_with_a_limit_deletes_itself(site, limit, moved):
     site.fill("a", numbered(0, 30))

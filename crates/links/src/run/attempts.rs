@@ -133,6 +133,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         self.record();
         let mut status = self.task.status.lock();
         (status.pending, status.is_blocked, status.is_refused) = (0, false, false);
+        status.stalled_at = None;
         status.backlog = Backlog::default();
         outcome
     }

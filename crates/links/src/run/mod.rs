@@ -274,6 +274,7 @@ impl Task {
         status.backlog = pump.backlog();
         status.is_blocked = pump.is_blocked();
         status.is_refused = pump.has_refusals();
+        status.track_stall(counts.forwarded > 0);
     }
 
     fn set_running(&self) {

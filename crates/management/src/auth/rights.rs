@@ -13,6 +13,7 @@
 //!
 //! - A user who sees a virtual host or policy in a listing may also request it by name. RabbitMQ
 //!   requires an additional tag for that.
+//! - Policymakers may read the status of the links that they may define.
 //! - The routes for consumers and queue leaders do not reveal to every user whether a virtual host
 //!   exists.
 
@@ -41,6 +42,8 @@ pub(crate) enum AccessRule {
     VhostOrMonitor,
     /// Policymakers who have permissions in the virtual host, and administrators.
     PolicymakerInVhost,
+    /// Monitoring users, administrators, and policymakers in the virtual hosts that they may access.
+    MonitorOrPolicymaker,
     /// The user that the request refers to, monitoring users and administrators.
     SelfOrMonitor,
     /// The user that the request refers to, and administrators.
@@ -66,6 +69,9 @@ impl AccessRule {
             Self::PolicymakerInVhost => {
                 "Requires the policymaker tag and permissions in the virtual host, or the administrator tag."
             }
+            Self::MonitorOrPolicymaker => {
+                "Requires the monitoring or administrator tag, or the policymaker tag and permissions in the virtual host."
+            }
             Self::SelfOrMonitor => {
                 "Requires the monitoring or administrator tag, unless the request refers to the calling user."
             }
@@ -82,6 +88,9 @@ impl AccessRule {
             (Self::Public | Self::User | Self::Vhost | Self::VhostOrMonitor, _) => Ok(()),
             (Self::Monitor | Self::ObjectMetrics, _) => access.require_monitor(),
             (Self::Policymaker | Self::PolicymakerInVhost, _) => access.require_policymaker(),
+            (Self::MonitorOrPolicymaker, _) => access
+                .require_policymaker()
+                .or_else(|_| access.require_monitor()),
             (Self::Administrator, _) => access.require_administrator(),
             (Self::SelfOrMonitor, Some(user)) => access.require_self_or_monitor(user),
             (Self::SelfOrAdministrator, Some(user)) => access.require_self_or_administrator(user),
@@ -99,8 +108,14 @@ impl AccessRule {
     ) -> Result<(), Error> {
         match self {
             Self::Vhost | Self::PolicymakerInVhost => access.require_vhost_access(table, vhost),
-            Self::VhostOrMonitor if access.is_monitor() && table.vhost_exists(vhost) => Ok(()),
-            Self::VhostOrMonitor => access.require_vhost_access(table, vhost),
+            Self::VhostOrMonitor | Self::MonitorOrPolicymaker
+                if access.is_monitor() && table.vhost_exists(vhost) =>
+            {
+                Ok(())
+            }
+            Self::VhostOrMonitor | Self::MonitorOrPolicymaker => {
+                access.require_vhost_access(table, vhost)
+            }
             // These rules must not require the virtual host to exist: the request may be creating
             // it.
             Self::Public

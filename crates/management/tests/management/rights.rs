@@ -16,7 +16,7 @@ const VHOSTS: [&str; 2] = ["closed", "open"];
 
 /// The expected outcome for each of `API_TAGS` in the two [`VHOSTS`]: `+` allowed, `-` denied
 /// (401), `?` virtual host not found (404).
-const RIGHTS: [([&str; 4], &str); 10] = [
+const RIGHTS: [([&str; 4], &str); 12] = [
     // Any API user.
     (
         ["++", "++", "++", "++"],
@@ -39,9 +39,17 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
         get connections/{name}, get connections/{name}/channels, get connections/{name}/sessions, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
         get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node},
-        get shovels, get shovels/{vhost}, get federation-links, get federation-links/{vhost}, get federation-links/state/down,
-        get federation-links/{vhost}/state/down, get federation-upstreams, get health/checks/links,
+        get health/checks/links,
         get ring/preview/drain/{node}, get ring/preview/revive/{node}, get ring/preview/rebalance",
+    ),
+    // The status of links.
+    (
+        ["--", "++", "++", "++"],
+        "get shovels, get federation-links, get federation-links/state/down, get federation-upstreams",
+    ),
+    (
+        ["--", "?+", "++", "++"],
+        "get shovels/{vhost}, get federation-links/{vhost}, get federation-links/{vhost}/state/down",
     ),
     // Policymakers.
     (

@@ -39,6 +39,8 @@ pub(super) enum Check {
     RestoreAbandoned,
     ShovelFailed,
     FederationLinkFailed,
+    ShovelStuck,
+    FederationLinkStuck,
     FrequentElections,
     ReplicasMissing,
     ReplicaLagging,

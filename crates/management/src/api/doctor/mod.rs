@@ -39,7 +39,6 @@ mod tenants;
 pub(super) mod text;
 
 use crate::api::cluster::availability::Availability;
-use crate::api::links::failures;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
@@ -105,7 +104,7 @@ pub(crate) async fn get(
             .connection_outlines(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
         node.admin()
             .connections(&holding, ConnectionDetail::Consumers, PEER_TIMEOUT),
-        failures::find_for(&node, &access),
+        links::find(&node, &access),
     );
 
     let mut findings = Findings::new(access.is_monitor());

@@ -1,4 +1,4 @@
-//! The links that should run and have failed, for the health check, the overview and the doctor.
+//! The links that should run and have failed or are stuck, for the health check, the overview and the doctor.
 
 use super::status::observe;
 use crate::api::health::checks;
@@ -15,13 +15,15 @@ use warren_node::Node;
 /// Maximum number of links that a summary lists.
 const LISTED_MAX: usize = 20;
 
-/// A link that has failed.
+/// A link that has failed or is stuck.
 pub(crate) struct FailedLink {
     pub(crate) id: LinkId,
     pub(crate) node: Option<String>,
     /// The API's `failed_end`.
     pub(crate) end: &'static str,
     pub(crate) reason: String,
+    /// Whether the link is connected, and only waits for its destination.
+    pub(crate) is_stuck: bool,
     pub(crate) status: Status,
 }
 
@@ -60,15 +62,25 @@ impl fmt::Display for FailedLink {
     }
 }
 
-/// Returns the failed links of all virtual hosts, except those that an operator has paused.
+/// Returns the failed links of all virtual hosts.
 async fn find(node: &Node) -> Vec<FailedLink> {
+    let mut links = find_with_stuck(node).await;
+    links.retain(|link| !link.is_stuck);
+    links
+}
+
+/// Returns the failed and stuck links of all virtual hosts, except those that an operator has paused.
+pub(crate) async fn find_with_stuck(node: &Node) -> Vec<FailedLink> {
     if !node.metadata().table().read().has_link_states() {
         return Vec::new();
     }
     let links = observe(node, None).await.into_iter();
     let failed = links.filter(|link| !link.is_paused).filter_map(|link| {
-        let (end, reason) = link.failure()?;
+        let stuck = link.stuck().map(|reason| ("destination", reason));
+        let is_stuck = stuck.is_some();
+        let (end, reason) = stuck.or_else(|| link.failure())?;
         Some(FailedLink {
+            is_stuck,
             id: link.id,
             node: link.node,
             end,
@@ -79,7 +91,7 @@ async fn find(node: &Node) -> Vec<FailedLink> {
     failed.collect()
 }
 
-/// Like [`find`], but returns nothing for a user who may not read the status of links.
+/// Like [`find`], but returns nothing for a user who may not see all virtual hosts.
 pub(crate) async fn find_for(node: &Node, access: &Access) -> Vec<FailedLink> {
     match access.is_monitor() {
         true => find(node).await,

@@ -4,7 +4,7 @@ use super::control::Component;
 use super::status::Selection;
 use super::{backlogs, control, failures, status};
 use crate::api::topology::schemas::{new_parameter, parameter};
-use crate::auth::rights::AccessRule::{Monitor, PolicymakerInVhost};
+use crate::auth::rights::AccessRule::{Monitor, MonitorOrPolicymaker, PolicymakerInVhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Check, Done, List, One};
 use crate::route::schema::{array, object, row, typed};
@@ -20,10 +20,10 @@ pub(crate) fn routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn shovel_routes() -> Vec<Route> {
     vec![
-        get("/api/shovels", status::list, Monitor, Linearizable)
+        get("/api/shovels", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List shovels with their status", List(row::<Shovel>))
             .with(Selection::Shovels),
-        get("/api/shovels/{vhost}", status::list, Monitor, Linearizable)
+        get("/api/shovels/{vhost}", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List the shovels of a virtual host with their status", List(row::<Shovel>))
             .with(Selection::Shovels),
         get("/api/shovels/vhost/{vhost}/{name}", control::get_shovel, PolicymakerInVhost, Linearizable)
@@ -57,21 +57,21 @@ fn shovel_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn federation_routes() -> Vec<Route> {
     vec![
-        get("/api/federation-links", status::list, Monitor, Linearizable)
+        get("/api/federation-links", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List federation links with their status", List(row::<FederationLink>))
             .with(Selection::Federation),
-        get("/api/federation-links/state/down", status::list, Monitor, Linearizable)
+        get("/api/federation-links/state/down", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List the federation links that are not running", List(row::<FederationLink>))
             .with(Selection::FederationDown),
-        get("/api/federation-links/{vhost}", status::list, Monitor, Linearizable)
+        get("/api/federation-links/{vhost}", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List the federation links of a virtual host", List(row::<FederationLink>))
             .with(Selection::Federation),
-        get("/api/federation-links/{vhost}/state/down", status::list, Monitor, Linearizable)
+        get("/api/federation-links/{vhost}/state/down", status::list, MonitorOrPolicymaker, Linearizable)
             .describe("List the federation links of a virtual host that are not running", List(row::<FederationLink>))
             .with(Selection::FederationDown),
         delete("/api/federation-links/vhost/{vhost}/{id}/{node}/restart", control::restart_federation_link, PolicymakerInVhost, Linearizable)
             .describe("Restart a federation link", Done),
-        get("/api/federation-upstreams", status::list_upstreams, Monitor, Linearizable)
+        get("/api/federation-upstreams", status::list_upstreams, MonitorOrPolicymaker, Linearizable)
             .describe("List federation upstreams with their state", List(row::<Upstream>)),
         put("/api/federation-upstreams/{vhost}/{name}/pause", control::pause, PolicymakerInVhost, Linearizable)
             .describe("Pause the links of a federation upstream", Done)

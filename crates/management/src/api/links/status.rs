@@ -1,6 +1,7 @@
 //! Lists shovels, federation links and upstreams. The routing table says which links exist and
 //! where they run, so each appears exactly once. The node that runs a link adds its status.
 
+use crate::api::doctor::text::{count, duration};
 use crate::api::users::permissions::check_vhost_and_user_exist;
 use crate::auth::access::Access;
 use crate::error::Error;
@@ -10,10 +11,13 @@ use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use warren_api_types::links::{FederationLink, LinkStatus, Remaining, Shovel, Upstream};
 use warren_links::{
-    Definition, DefinitionError, LinkId, LinkKind, Parameter, Phase, Runner, Status, Uri, plan,
+    Definition, DefinitionError, LinkId, LinkKind, Parameter, Phase, Report, Runner, Status, Uri,
+    plan,
 };
+use warren_model::NodeId;
 use warren_model::command::ParameterKey;
 use warren_model::link::UPSTREAM;
 use warren_node::Node;
@@ -51,6 +55,28 @@ impl Observed {
         }
     }
 
+    /// Describes the stall of a link that is connected, but cannot forward.
+    pub(super) fn stuck(&self) -> Option<String> {
+        let status = &self.status;
+        let seconds = status.stuck_s.filter(|_| self.state() == "running")?;
+        let verb = if status.is_blocked {
+            "blocked"
+        } else {
+            "refused"
+        };
+        Some(format!(
+            "the destination has {verb} {} for {}",
+            count(status.pending, "pending message"),
+            duration(seconds)
+        ))
+    }
+
+    /// Whether the user may read the link's status, given the tags that its routes require.
+    pub(super) fn is_visible(&self, node: &Node, access: &Access) -> bool {
+        let table = node.metadata().table().read();
+        access.is_monitor() || access.can_access_vhost(&table, &self.id.vhost)
+    }
+
     fn state(&self) -> &'static str {
         match (self.failure(), self.is_paused) {
             (Some(_), _) if self.status.lacks_permission => "paused",
@@ -85,6 +111,7 @@ impl Observed {
             pending: status.pending,
             dropped: status.dropped,
             blocked_status: blocked_status.to_owned(),
+            stuck: self.stuck(),
             failed_end: failed_end.map(str::to_owned),
             halted: failed_end.map(|_| status.is_halted),
         }
@@ -187,24 +214,39 @@ fn timestamp(seconds: u64) -> String {
 
 pub(super) async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
     let host = node.admin().forwarding().host();
-    let mut reports = node.admin().link_reports(PEER_TIMEOUT).await;
+    let reports = node.admin().link_reports(PEER_TIMEOUT).await;
+    let by_link = reports
+        .into_iter()
+        .map(|((node, id), report)| (id, (node, report)));
+    let mut reports: BTreeMap<LinkId, Vec<(NodeId, Report)>> = BTreeMap::new();
+    for (id, report) in by_link {
+        reports.entry(id).or_default().push(report);
+    }
     let links = plan(host, vhost).await.into_iter();
     let observed = links.map(|(id, link)| {
         let runner = link.runner.node(host);
-        let report = runner.and_then(|runner| reports.remove(&(runner, id.clone())));
-        let report = report.filter(|report| report.revision == link.revision);
+        let is_paused = link.runner == Runner::Paused;
+        let reported = reports.remove(&id).into_iter().flatten();
+        let mut current = reported.filter(|(_, report)| report.revision == link.revision);
+        let report = current.find(|(node, _)| is_paused || Some(*node) == runner);
+        let status = report.map(|(_, report)| report.status);
         let table = host.table();
-        let stored = || Status {
+        // A paused link keeps only the counters of its last run.
+        let stored = |counters: Status| Status {
             remaining: table
                 .link_state(&id.parameter())
                 .and_then(|state| state.remaining),
-            ..Status::default()
+            ..counters
         };
         Observed {
             definition: link.definition,
-            is_paused: link.runner == Runner::Paused,
+            is_paused,
             node: runner.and_then(|runner| Some(table.node(runner)?.name.clone())),
-            status: report.map_or_else(stored, |report| report.status),
+            status: match status {
+                Some(status) if is_paused => stored(status.counters()),
+                Some(status) => status,
+                None => stored(Status::default()),
+            },
             id,
         }
     });
@@ -213,6 +255,7 @@ pub(super) async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
 
 pub(crate) async fn list(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     Extension(selection): Extension<Selection>,
     PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
@@ -231,6 +274,7 @@ pub(crate) async fn list(
             links
                 .iter()
                 .filter(is_selected)
+                .filter(|link| link.is_visible(&node, &access))
                 .map(Observed::json)
                 .collect(),
         )

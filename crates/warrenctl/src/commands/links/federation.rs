@@ -97,9 +97,10 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 /// Lists federation links.
 pub fn list(context: &Context, List { options, only_down }: &List) -> Result<(), Failure> {
-    let rows = fetch_where(context, LINKS_PATH, |link: &FederationLink| {
+    let mut rows = fetch_where(context, LINKS_PATH, |link: &FederationLink| {
         options.includes(&link.status.vhost) && !(*only_down && link.state == "running")
     })?;
+    super::mark_stuck(context, &mut rows, ["status", "error"]);
     context.print_narrowed_list(&rows, LINKS_PATH, &COLUMNS, &WIDE_ONLY)
 }
 

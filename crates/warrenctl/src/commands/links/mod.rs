@@ -5,6 +5,7 @@ pub mod federation;
 pub mod shovel;
 
 use super::{Context, listing};
+use crate::cli::Format;
 use crate::client::{Typed, segment};
 use crate::commands::preview::AllowLoss;
 use crate::failure::Failure;
@@ -84,6 +85,20 @@ impl Named {
 
     fn describe(&self, kind: &str) -> String {
         format!("{kind} '{}' in vhost '{}'", self.name, self.vhost)
+    }
+}
+
+/// Shows `stuck` and its cause in the fields `state` and `reason` of a table for people. Scripts get
+/// the API's state, which is RabbitMQ's `running`.
+fn mark_stuck(context: &Context, links: &mut Value, [state, reason]: [&str; 2]) {
+    let is_table = matches!(context.format, Format::Table | Format::Wide);
+    if !is_table || context.quiet || !context.columns.is_empty() {
+        return;
+    }
+    for link in links.as_array_mut().into_iter().flatten() {
+        if let Some(cause) = link.get("stuck").cloned() {
+            (link[state], link[reason]) = ("stuck".into(), cause);
+        }
     }
 }
 

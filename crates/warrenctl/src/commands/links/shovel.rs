@@ -3,7 +3,7 @@
 use super::{Named, Pause, Stop};
 use crate::client::{Method, segment};
 use crate::commands::Context;
-use crate::commands::listing::{self, ListOptions};
+use crate::commands::listing::ListOptions;
 use crate::commands::preview::AllowLoss;
 use crate::commands::topology::parameter::json_value;
 use crate::failure::Failure;
@@ -152,7 +152,10 @@ fn lacks_host_and_vhost(uri: &str) -> bool {
 
 /// Lists shovels.
 pub fn list(context: &Context, options: &ListOptions) -> Result<(), Failure> {
-    listing::list(context, "shovels", options, &COLUMNS, &WIDE_ONLY)
+    let path = options.path("shovels");
+    let mut shovels = context.client.get(&path, &[])?;
+    super::mark_stuck(context, &mut shovels, ["state", "reason"]);
+    context.print_narrowed_list(&shovels, &path, &COLUMNS, &WIDE_ONLY)
 }
 
 /// Deletes a shovel without prompting.
