@@ -120,15 +120,10 @@ pub fn equal_ignoring_order(a: &[u8], b: &[u8]) -> bool {
     a == b || sorted(a) == sorted(b)
 }
 
-/// Parses a value where JSON is not available, such as a header in a query string. Integers and
-/// booleans get those types; any other text is a string.
-pub fn from_text(text: &str) -> OwnedValue {
-    match (text, text.parse()) {
-        ("true", _) => OwnedValue::Bool(true),
-        ("false", _) => OwnedValue::Bool(false),
-        (_, Ok(number)) => OwnedValue::I64(number),
-        (_, Err(_)) => OwnedValue::LongStr(text.as_bytes().to_vec()),
-    }
+/// Parses the value in `NAME=VALUE`. Valid JSON, such as `5`, `true` or `"5"`, has its type, and any
+/// other text is a string.
+pub fn from_text(text: &str) -> Json {
+    serde_json::from_str(text).unwrap_or_else(|_| text.into())
 }
 
 #[cfg(test)]
@@ -207,9 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn text_is_parsed_as_integer_boolean_or_string() {
-        assert_eq!(from_text("12"), OwnedValue::I64(12));
-        assert_eq!(from_text("true"), OwnedValue::Bool(true));
-        assert_eq!(from_text("1.5"), OwnedValue::LongStr(b"1.5".to_vec()));
+    fn text_is_parsed_as_json_or_else_as_a_string() {
+        let values = ["12", "true", "1.5", "\"12\"", "007"].map(from_text);
+        assert_eq!(json!(values), json!([12, true, 1.5, "12", "007"]));
     }
 }

@@ -2,6 +2,7 @@
 //! that a misspelled one stands for.
 
 use serde_json::{Map, Value};
+use warren_definitions::arguments::from_text;
 use warren_model::stream::parse_age_ms;
 
 use crate::units;
@@ -10,10 +11,7 @@ use crate::units;
 /// anything else as a string. Quote a value to force a string.
 pub fn pair(text: &str) -> Result<(String, Value), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => {
-            let value = serde_json::from_str(value).unwrap_or_else(|_| Value::from(value));
-            Ok((name.to_owned(), value))
-        }
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), from_text(value))),
         Some(_) | None => Err("use NAME=VALUE".to_owned()),
     }
 }

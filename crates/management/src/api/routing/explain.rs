@@ -8,7 +8,6 @@ use crate::names::{check_name, exchange_name};
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
-use warren_amqp091::OwnedTable;
 use warren_api_types::routing::{Explanation, RoutedQueue};
 use warren_definitions::explanation::{
     describe_step, format_refusal, properties_with, unroutable_reason,
@@ -176,15 +175,15 @@ fn key_of_topic(name: &str) -> Result<String, Error> {
 
 /// Encodes the `header` parameters as a field table, and as the properties of a message.
 fn encode_headers(parameters: &QueryParams) -> Result<(Vec<u8>, Vec<u8>), Error> {
-    let mut headers = OwnedTable::new();
+    let mut headers = serde_json::Map::new();
     for header in parameters.all("header") {
         let (name, value) = header
             .split_once('=')
             .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
         check_name("header name", name)?;
-        headers.put(name, arguments::from_text(value));
+        headers.insert(name.to_owned(), arguments::from_text(value));
     }
-    let headers = headers.to_bytes();
+    let headers = arguments::to_table(&headers)?;
     let properties = properties_with(&headers);
     Ok((headers, properties))
 }
