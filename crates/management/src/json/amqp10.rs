@@ -11,7 +11,7 @@ use warren_amqp10::{
     Body, DeliveryCounts, Elements, SectionKind, Sections, Value, encode_delivery, read_section,
     uuid_text,
 };
-use warren_model::message::Message;
+use warren_model::message::{Message, Origin};
 
 /// The most values and bytes of text that are shown of one section.
 const VALUES_MAX: usize = 10_000;
@@ -44,7 +44,7 @@ pub(crate) fn to_json(
     truncate: Option<usize>,
 ) -> Option<Json> {
     let mut shown = Map::new();
-    if message.native.is_empty() {
+    if message.native.data_of(Origin::Amqp10).is_none() {
         // The firehose has the original's properties in a header.
         let types = [
             &properties["type"],

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::sync::Arc;
-use warren_node::{MessageStats, Node, QueueCounts};
+use warren_node::{MessageCounts, MessageStats, Node, QueueCounts, QueueStats};
 use warren_routing::BindingCopy;
 
 /// The traffic and backlog of a queue or exchange, or of several.
@@ -17,7 +17,7 @@ use warren_routing::BindingCopy;
 pub(super) struct Activity {
     /// Incoming messages per second.
     pub(super) rate: f64,
-    /// Ready and unacknowledged messages.
+    /// Ready, unacknowledged and delayed messages.
     pub(super) messages: u64,
 }
 
@@ -64,7 +64,7 @@ impl ActivityIndex {
                 if let Some(queue) = table.queue_by_id(*id).filter(|queue| queue.vhost == vhost) {
                     let activity = Activity {
                         rate: rate(&stats.messages(), "publish"),
-                        messages: counts.ready + counts.unacked,
+                        messages: backlog(counts, stats),
                     };
                     index.queues.insert(queue.name.to_owned(), activity);
                 }
@@ -90,6 +90,10 @@ impl ActivityIndex {
         };
         all.get(&*binding.destination).copied().unwrap_or_default()
     }
+}
+
+pub(super) fn backlog(counts: &MessageCounts, stats: &QueueStats) -> u64 {
+    counts.ready + counts.unacked + stats.details().delayed
 }
 
 pub(super) fn rate(stats: &MessageStats, name: &str) -> f64 {

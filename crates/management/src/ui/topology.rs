@@ -2,7 +2,7 @@
 //! topology diagram, and the queues that dead-letter to them. Only the busiest are returned, so that
 //! the diagram stays readable; the others are counted.
 
-use super::activity::{Activity, ActivityIndex, rate};
+use super::activity::{Activity, ActivityIndex, backlog, rate};
 use crate::api::topology::{bindings, queues};
 use crate::api::traffic::describe_observation;
 use crate::json::arguments;
@@ -202,7 +202,7 @@ fn dead_letter_sources(
             standalone: !drawn.contains(queue.name),
             rate: rate(&stats, "dead_letter"),
             queue_rate: rate(&stats, "publish"),
-            messages: counted.map_or(0, |(counts, _)| counts.ready + counts.unacked),
+            messages: counted.map_or(0, |(counts, stats)| backlog(counts, stats)),
         })
     };
     let mut sources: Vec<DeadLetterSource> = targets.iter().filter_map(describe).collect();
@@ -279,6 +279,24 @@ fn by_destination(bindings: &[BindingCopy]) -> impl Iterator<Item = &[BindingCop
     bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination)
 }
 
+/// Returns the bindings to one destination that label its line: those with the most traffic.
+fn busiest_bindings<'a>(
+    bindings: &'a [BindingCopy],
+    traffic: &BindingTraffic,
+) -> impl Iterator<Item = &'a BindingCopy> + use<'a> {
+    let rated = bindings.iter().map(|binding| {
+        let matches = traffic.matches(binding);
+        let (rate, count) = matches.map_or((0.0, 0), |matches| (matches.rate, matches.count));
+        (rate, count, binding)
+    });
+    let mut rated = Vec::from_iter(rated);
+    rated.sort_by(|a, b| b.0.total_cmp(&a.0).then(b.1.cmp(&a.1)));
+    rated
+        .into_iter()
+        .take(KEYS_MAX)
+        .map(|(.., binding)| binding)
+}
+
 /// Summarizes the busiest destinations of one exchange: first by the traffic of their bindings, and then
 /// by their own. Among idle ones, exchanges come first.
 fn busiest_destinations(
@@ -312,7 +330,7 @@ fn busiest_destinations(
             name: same[0].destination.to_string(),
             is_exchange: same[0].to_exchange,
             bindings: same.len(),
-            keys: same.iter().take(KEYS_MAX).map(label).collect(),
+            keys: busiest_bindings(same, traffic).map(label).collect(),
             matched: (matched > 0 || is_counted).then_some(matched),
             match_rate,
             rate: activity.rate,

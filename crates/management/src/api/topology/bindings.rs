@@ -101,7 +101,12 @@ fn properties_key(binding: &BindingCopy) -> String {
         .to_string()
         .replace("%20", "+");
     if binding.arguments.is_empty() {
-        return if key.is_empty() { "~".to_owned() } else { key };
+        return match key.as_str() {
+            "" => "~".to_owned(),
+            // HTTP clients resolve these path segments, even if they are percent-encoded once.
+            "." | ".." => key.replace('.', "%2E"),
+            _ => key,
+        };
     }
     let hash = phash::hash_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
     let hash = URL_SAFE_NO_PAD.encode(hash.to_be_bytes());

@@ -34,8 +34,14 @@ const PAGE_SIZE_MAX: usize = 500;
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Further fields that the name filter matches. Users recognize a connection by its client-provided
-/// name, and a consumer by its tag or queue.
-const NAME_ALIASES: [&str; 3] = ["user_provided_name", "consumer_tag", "queue.name"];
+/// name or its user, and a consumer also by its tag or queue.
+const NAME_ALIASES: [&str; 5] = [
+    "user_provided_name",
+    "user",
+    "channel_details.user",
+    "consumer_tag",
+    "queue.name",
+];
 
 /// The pagination, sorting and column options of a list request.
 #[derive(Debug)]
