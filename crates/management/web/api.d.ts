@@ -101,6 +101,9 @@ export type Queue = QueueOrExchange &
     memory?: number;
     message_bytes?: number;
     paused?: boolean;
+    full?: boolean;
+    throttled?: boolean;
+    messages_refused?: number;
     messages_parked?: number;
     messages_delayed?: number;
     messages_dead_lettering?: number;
@@ -431,6 +434,7 @@ export type FederationLink = {
   pending: number;
   dropped: number;
   blocked_status: string;
+  stuck?: string;
   failed_end?: string;
   halted?: boolean;
   error?: string;
@@ -756,6 +760,7 @@ export type Shovel = {
   pending: number;
   dropped: number;
   blocked_status: string;
+  stuck?: string;
   failed_end?: string;
   halted?: boolean;
   reason?: string;

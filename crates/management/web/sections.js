@@ -1,4 +1,4 @@
-// The sections of the UI, each with its URL fragment, required user tag, icon and views. Views are
+// The sections of the UI, each with its URL fragment, required user tags, icon and views. Views are
 // imported on first use, because importing all of them dominated the initial load time.
 
 /** @typedef {HTMLElement & {intervalMs(): number, refresh(): unknown, draw(): void}} AnyView */
@@ -9,11 +9,11 @@
  * @property {string} title
  * @property {() => Promise<ViewClass>} all
  * @property {() => Promise<ViewClass>} [one] The view of a single object.
- * @property {string} [tag]
+ * @property {string[]} [tags] The user needs one of them.
  * @property {string} icon SVG path data for a 16×16 view box.
  */
 
-const tag = "administrator";
+const tags = ["administrator"];
 
 /** @type {Section[][]} */
 export const GROUPS = [
@@ -61,14 +61,14 @@ export const GROUPS = [
       title: "Nodes",
       all: async () => (await import("./views/nodes.js")).NodesView,
       one: async () => (await import("./views/nodes.js")).NodeView,
-      tag: "monitoring",
+      tags: ["monitoring"],
       icon: "M2 2h12v5H2zM2 9h12v5H2zM5 4.5h.1M5 11.5h.1",
     },
     {
       name: "ring",
       title: "Ring",
       all: async () => (await import("./views/ring.js")).RingView,
-      tag: "monitoring",
+      tags: ["monitoring"],
       icon: "M10 2.3a6 6 0 0 1 4 6.7M12 12.5a6 6 0 0 1-8 0M2 9a6 6 0 0 1 4-6.7",
     },
   ],
@@ -105,7 +105,7 @@ export const GROUPS = [
       name: "links",
       title: "Shovels and federation",
       all: async () => (await import("./views/links.js")).LinksView,
-      tag: "monitoring",
+      tags: ["monitoring", "policymaker"],
       icon: "M1 5h4v6H1zM11 5h4v6h-4zM5 8h6M8 6l2 2-2 2",
     },
     {
@@ -124,28 +124,28 @@ export const GROUPS = [
       name: "users",
       title: "Users",
       all: async () => (await import("./views/users.js")).UsersView,
-      tag,
+      tags,
       icon: "M8 2a3 3 0 0 0 0 6a3 3 0 0 0 0-6M2 14c2-4 10-4 12 0",
     },
     {
       name: "permissions",
       title: "Permissions",
       all: async () => (await import("./views/permissions.js")).PermissionsView,
-      tag,
+      tags,
       icon: "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2",
     },
     {
       name: "definitions",
       title: "Definitions",
       all: async () => (await import("./views/definitions.js")).DefinitionsView,
-      tag,
+      tags,
       icon: "M3 2h6l4 4v8H3zM9 2v4h4",
     },
     {
       name: "log",
       title: "Log",
       all: async () => (await import("./views/log.js")).LogView,
-      tag,
+      tags,
       icon: "M2 4h12M2 8h8M2 12h10",
     },
   ],

@@ -10,6 +10,7 @@ from playwright.sync_api import Browser, Page, sync_playwright
 
 from browser import Tab
 from launcher import Cluster
+from links import EVERYTHING, Site
 from targets import Api
 
 WIDE = {"width": 1360, "height": 860}
@@ -33,6 +34,17 @@ def vhost(api: Api) -> Iterator[str]:
     api.put("vhosts", "lab")
     yield "lab"
     api.delete("vhosts", "lab")
+
+
+@pytest.fixture
+def team(cluster: Cluster, api: Api) -> Iterator[Site]:
+    """A new virtual host with a channel, and the user `member`, who has all permissions in it and the tag `management`."""
+    site = Site(api, cluster.nodes[0].amqp)
+    api.put("users", "member", body={"password": "p", "tags": "management"})
+    api.put("permissions", site.vhost, "member", body=EVERYTHING)
+    yield site
+    site.close()
+    api.delete("users", "member")
 
 
 # Not for the whole session: Playwright keeps an event loop running in this thread, and other tests want their own.

@@ -148,7 +148,7 @@ def test_a_phone_hides_and_breaks_nothing_without_need(cluster, api, vhost, tab)
         tab.go("connections")
         lines = "cell => { const text = new Range(); text.selectNodeContents(cell); return text.getClientRects().length; }"
         assert tab.main.locator("td[data-title='User name']").evaluate(lines) == 1
-        expect(tab.main.get_by_role("searchbox")).to_have_attribute("placeholder", "Filter by address, connection name or client id")
+        expect(tab.main.get_by_role("searchbox")).to_have_attribute("placeholder", "Filter by address, name, client id or user")
         tab.shoot("connections-of-a-scope-phone")
 
     beside = """all => all.map(box => {

@@ -192,6 +192,8 @@ def test_deleting_retained_messages_counts_all_matches(chromium: Browser, tmp_pa
         retain("kept", *(f"sensors/{number}" for number in range(25)))
         tab = Tab(context.new_page(), node.http).log_in()
         tab.go("retained")
+        expect(tab.main.locator("article").first.locator(".badge").first).to_have_text("QoS 1")
+        expect(tab.main).not_to_contain_text("AMQP 1.0")
         tab.fill(tab.main, Filter="sensors/#")
         tab.press("Delete matching")
         expect(tab.dialog).to_contain_text(re.compile("“sensors/#”.*25 retained messages will"))

@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from browser import MARKUP, Tab
+from links import Site
 from targets import Api
 
 pytestmark = pytest.mark.suite("browser")
@@ -42,3 +43,16 @@ def test_history_of_an_exchange_is_paged(api: Api, vhost: str, tab: Tab) -> None
     expect(changes.first).to_contain_text("exchange.declare")
     tab.press("Newest changes")
     expect(changes.first).to_contain_text("[19]")
+
+
+def test_edited_arguments_are_undone_once(team: Site, tab: Tab) -> None:
+    team.channel.queue_declare("q", arguments={"x-max-length": 5})
+    team.api.post("queues", team.vhost, "q", "update", body={"arguments": {"x-max-length": 9}})
+    tab.go("queues", team.vhost, "q")
+    changes = tab.card("History").get_by_role("listitem")
+    expect(changes.last).to_contain_text("queue.declare")
+    expect(changes.last.get_by_role("button")).to_have_count(0)
+    changes.first.get_by_role("button", name="Undo").evaluate("button => (button.click(), button.click())")
+    expect(tab.page.locator("dialog")).to_have_count(1)
+    tab.submit()
+    assert team.api.get("queues", team.vhost, "q")["arguments"]["x-max-length"] == 5

@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 from browser import MARKUP, Tab
 from launcher import Cluster
 from links import EVERYTHING, TEMPORARY_QUEUES, Site, shovel, until
+from programs import warrenctl
 from targets import Api, ApiError
 
 pytestmark = pytest.mark.suite("browser")
@@ -170,3 +171,22 @@ def test_deleting_a_federated_exchange_or_its_vhost_counts_the_backlog(site: Sit
     tab.go("vhosts")
     tab.page.get_by_role("row").filter(has_text=site.vhost).get_by_role("button", name="Delete").click()
     expect(tab.dialog).to_contain_text("This discards 3 messages")
+
+
+def test_stuck_shovel_looks_stuck_until_its_destination_has_room(cluster: Cluster, site: Site, tab: Tab) -> None:
+    site.channel.queue_declare("short", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    site.fill("q", [b"m"] * 3)
+    site.put("shovel", "mover", shovel(site.local_uri, site.local_uri, dest_queue="short"))
+    tab.go("links")
+    expect(tab.rows("mover").locator(".badge.bad")).to_have_text("stuck")
+    expect(tab.rows("mover")).to_contain_text("The destination has refused 2 pending messages for")
+    tab.shoot_both("shovel-stuck")
+    assert site.await_shovel(state="running")["stuck"].startswith("the destination has refused")
+    assert " stuck " in warrenctl(cluster.nodes[1], "shovel", "list").stdout
+    assert " running " in warrenctl(cluster.nodes[1], "shovel", "list", "--quiet").stdout
+    tab.go("")
+    expect(tab.main).to_contain_text(f"The shovel 'mover' in vhost '{site.vhost}' is stuck")
+
+    site.take("short", 3)
+    assert "stuck" not in site.await_shovel(forwarded=3, pending=0)
+    assert "shovel-stuck" not in [finding["check"] for finding in site.api.get("doctor")["findings"]]

@@ -13,6 +13,7 @@ from targets import HOST, REPOSITORY
 SCREENSHOTS = REPOSITORY / "target/screenshots"
 #: A name that makes an element and runs a script wherever it is taken for markup, and that breaks an address unless it is escaped.
 MARKUP = '<img src=x onerror="alert(1)">/?#%'
+PHONE = {"width": 390, "height": 844}
 
 expect.set_options(timeout=30_000)
 
@@ -84,3 +85,11 @@ class Tab:
         self.page.screenshot(path=SCREENSHOTS / f"{name}.png", full_page=not self.dialog.count())
         assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{name} is wider than the window"
         expect(self.page.locator("img[src=x]")).to_have_count(0)
+
+    def shoot_both(self, name: str) -> None:
+        """Saves screenshots on a desktop and on a phone. No table may need scrolling on either."""
+        desktop = self.page.viewport_size
+        for size, suffix in ((PHONE, "-phone"), (desktop, "")):
+            self.page.set_viewport_size(size)
+            self.shoot(name + suffix)
+            assert self.page.evaluate("[...document.querySelectorAll('.scrolls:has(table)')].every(box => box.scrollWidth <= box.clientWidth)"), name + suffix

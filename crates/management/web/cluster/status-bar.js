@@ -14,6 +14,8 @@ const CAUSE_CHARS_MAX = 240;
 export class StatusBar extends HTMLElement {
   #timer = 0;
   #isLoading = false;
+  /** Runs after each poll. */
+  onpoll = () => {};
 
   connectedCallback() {
     Object.assign(this, { role: "region", ariaLabel: "Cluster status", ariaLive: "polite" });
@@ -38,6 +40,7 @@ export class StatusBar extends HTMLElement {
     if (!this.isConnected) return;
     this.#timer = setTimeout(() => document.hidden || this.refresh(), PERIOD_MS);
     update(this, verdict.state !== "available" && bar(verdict));
+    this.onpoll();
   }
 }
 

@@ -1,6 +1,9 @@
 // HTTP client for the node that served the UI. URLs are relative, so that the UI works behind a
 // proxy that adds a path prefix.
 
+import { withControls } from "./advice.js";
+import { parseExactly } from "./values.js";
+
 /** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
 
 /** Longer than the node's own timeouts, which are 15 s, or 120 s for definitions. */
@@ -68,12 +71,13 @@ export function search(query) {
  * @returns {Promise<Response>}
  */
 export async function send(method, target, body, headers) {
+  const content = body instanceof File ? await readFile(body) : JSON.stringify(body);
   await token.keepFresh();
   const sentToken = token.get();
   const timeoutMs = target.startsWith("definitions") ? DEFINITIONS_TIMEOUT_MS : TIMEOUT_MS;
   const response = await fetch(`api/${target}`, {
     method,
-    body: body instanceof Blob ? body : JSON.stringify(body),
+    body: content,
     headers: { authorization: `Bearer ${sentToken}`, "x-requested-with": "warren", ...headers },
     cache: "no-store",
     signal: AbortSignal.timeout(timeoutMs),
@@ -91,22 +95,19 @@ export async function send(method, target, body, headers) {
   if (method !== "GET" && [502, 504].includes(response.status)) throw unanswered(method);
   throw new ApiError(
     response.status,
-    errorBody.reason ?? `Request failed with HTTP status ${response.status}.`,
+    withControls(errorBody.reason ?? `Request failed with HTTP status ${response.status}.`),
   );
 }
 
-/** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
-export async function get(target, query = {}) {
-  return (await send("GET", target + search(query))).json();
+/** Browsers refuse to read a file that has changed since the user chose it. @param {File} file */
+function readFile(file) {
+  return file.arrayBuffer().catch(() => {
+    throw new Error(`“${file.name}” has changed or is no longer readable. Choose the file again.`);
+  });
 }
 
-/**
- * Like `get`, for responses that may contain 64-bit integers.
- * @template T @param {string} target @param {Query} query @returns {Promise<T>}
- */
-export async function getExactly(target, query) {
-  return parseExactly(await (await send("GET", target + search(query))).text());
-}
+/** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
+export const get = (target, query = {}) => request("GET", target + search(query));
 
 /** @param {string} target */
 export async function exists(target) {
@@ -132,7 +133,7 @@ export async function request(method, target, body) {
   const text = await response.text().catch(() => {
     throw unanswered(method);
   });
-  return JSON.parse(text);
+  return parseExactly(text);
 }
 
 /**
@@ -149,25 +150,4 @@ export function savedStatus(response) {
   const ignored = response.headers.get("warren-without-effect");
   const names = ignored?.split(",").map(decodeURIComponent).join(", ");
   return names ? `Saved, but these settings have no effect: ${names}` : "Saved.";
-}
-
-/**
- * Parses JSON without rounding 64-bit integers, such as ids in headers, if the browser supports it.
- * @param {string} text
- */
-export const parseExactly = (text) =>
-  parseKeeping(text, (value) => Number.isInteger(value) && !Number.isSafeInteger(value));
-
-/**
- * Parses JSON that will be sent back. Every number keeps its spelling, and thus its AMQP type.
- * @param {string} text
- */
-export const parseVerbatim = (text) => parseKeeping(text, (value) => typeof value === "number");
-
-/** @param {string} text @param {(value: unknown) => boolean} keepsSource */
-function parseKeeping(text, keepsSource) {
-  /** @type {(key: string, value: unknown, context?: {source: string}) => unknown} */
-  const keep = (_, value, context) =>
-    context && keepsSource(value) ? Reflect.get(JSON, "rawJSON")(context.source) : value;
-  return JSON.parse(text, keep);
 }

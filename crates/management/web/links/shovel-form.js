@@ -2,15 +2,16 @@
 // user has changed, so values that a field cannot represent are kept.
 
 /** @import { Fields, Shovel } from "../api.js" */
-import { parseVerbatim, path, put, send } from "../lib/api.js";
+import { path, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { plain } from "../lib/format.js";
+import { parseVerbatim } from "../lib/values.js";
 import { openDialog } from "../parts/dialog.js";
 import {
   changes,
   field,
-  input,
   nameField,
+  nameInput,
   pairsField,
   readPairs,
   valuesOf,
@@ -130,7 +131,9 @@ function endFields(title, end, stored) {
   const attributes = { name, rows: 1, required: true, spellcheck: "false", placeholder };
   /** @type {(label: string, key: string) => Element} */
   const text = (label, key) =>
-    input(`${title} ${label}`, `${end}-${key}`, { value: plain(stored[`${end}-${key}`] ?? "") });
+    nameInput(`${title} ${label}`, `${end}-${key}`, {
+      value: plain(stored[`${end}-${key}`] ?? ""),
+    });
   return [
     field(
       `${title} URI`,

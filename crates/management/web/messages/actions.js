@@ -4,7 +4,7 @@
 import { path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { openDialog } from "../parts/dialog.js";
-import { input } from "../parts/fields.js";
+import { nameInput } from "../parts/fields.js";
 import { button } from "../parts/widgets.js";
 import { allowLossField, bulkOutcome, moveDisplacement } from "./bulk.js";
 
@@ -28,7 +28,11 @@ export function singleMessageActions({ vhost, name }, allowed, { id, payload }) 
   const move = () =>
     openDialog({
       title: `Move this message out of queue “${name}” in ${vhost}`,
-      body: [excerpt(), input("Destination queue", "queue", { required: true }), allowLossField()],
+      body: [
+        excerpt(),
+        nameInput("Destination queue", "queue", { required: true }),
+        allowLossField(),
+      ],
       verb: "Move message",
       assess: (form, _, signal) =>
         moveDisplacement(path`queues/${vhost}/${name}/move`, form, () => ({ id }), signal),

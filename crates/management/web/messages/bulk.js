@@ -8,7 +8,7 @@ import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { messageCount } from "../parts/deletions.js";
 import { announceChange, openDialog } from "../parts/dialog.js";
-import { checkbox, input, select } from "../parts/fields.js";
+import { checkbox, input, nameInput, select } from "../parts/fields.js";
 import { table } from "../parts/table.js";
 
 const REASONS = [["", "Any"], "rejected", "expired", "maxlen", "delivery_limit"];
@@ -56,7 +56,7 @@ export function move(queue, set, selection) {
     verb: "Move messages",
     body: [
       selection?.render(),
-      input("Destination queue", "queue", { required: true }),
+      nameInput("Destination queue", "queue", { required: true }),
       set === "ready" && input("Count", "count", { type: "number", min: 1, placeholder: "All" }),
       allowLossField(),
     ].flat(2),

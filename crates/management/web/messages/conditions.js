@@ -1,7 +1,8 @@
 // The conditions of a submitted search.
 
 import { h } from "../lib/dom.js";
-import { splitPairs } from "../parts/fields.js";
+import { SpelledNumber } from "../lib/values.js";
+import { readHeaders } from "../parts/fields.js";
 import { code, facts } from "../parts/widgets.js";
 
 /** The labels of the search form's text fields. */
@@ -35,7 +36,12 @@ export class Conditions {
     const elapsedMs = Math.max(0, Date.now() - this.#searchedAt);
     const ms = (/** @type {string} */ seconds) =>
       seconds ? Number(seconds) * 1000 + elapsedMs : undefined;
-    const headers = Object.fromEntries(splitPairs(header));
+    // The node compares headers as text, and would shorten the number 1.10 to another version, 1.1.
+    const spelled = Object.entries(readHeaders(header)).map(([name, value]) => [
+      name,
+      value instanceof SpelledNumber ? value.toString() : value,
+    ]);
+    const headers = Object.fromEntries(spelled);
     return { ...texts, headers, min_age_ms: ms(min_age), max_age_ms: ms(max_age) };
   }
 

@@ -1,7 +1,7 @@
 // Lists and cancels the delayed messages of a queue, with the earliest due first.
 
 /** @import { DelayedMessage, Queue } from "../api.js" */
-import { getExactly, path, post, send } from "../lib/api.js";
+import { get, path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
 import { messageCount } from "../parts/deletions.js";
@@ -85,7 +85,7 @@ export class DelayedMessages {
     const requestId = ++this.#requestId;
     /** @type {(after: string | undefined, count: number) => Promise<DelayedMessage[]>} */
     const read = (after, count) =>
-      getExactly(this.#target(), { after, count, truncate: PAYLOAD_BYTES_MAX });
+      get(this.#target(), { after, count, truncate: PAYLOAD_BYTES_MAX });
     const messages = await read(cursors.at(-1), PAGE_SIZE);
     const last = messages.at(-1);
     // A short page need not be the last one, because the node also limits its bytes.

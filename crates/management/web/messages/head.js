@@ -3,7 +3,7 @@
 /** @import { Message } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 /** @import { Selection } from "./bulk.js" */
-import { getExactly, path } from "../lib/api.js";
+import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { actionButton } from "../parts/dialog.js";
@@ -92,7 +92,7 @@ export class Messages {
   async #fetchMessages(count) {
     const [vhost, name] = this.view.names;
     const requestId = ++this.#requestId;
-    const messages = await getExactly(path`queues/${vhost}/${name}/${this.route}`, { count });
+    const messages = await get(path`queues/${vhost}/${name}/${this.route}`, { count });
     if (requestId !== this.#requestId) return undefined;
     this.#result = { messages, count, at: new Date() };
     this.view.draw();

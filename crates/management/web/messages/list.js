@@ -5,6 +5,7 @@
 import { h } from "../lib/dom.js";
 import { bytes, duration, exchangeName, number, plain } from "../lib/format.js";
 import { indentJson } from "../lib/json-text.js";
+import { formatValue } from "../lib/values.js";
 import { badge, button, code, fieldTable } from "../parts/widgets.js";
 
 /** Browsers take seconds to lay out megabytes of text. */
@@ -125,7 +126,10 @@ function amqp10Fields({ properties, amqp10 = {} }) {
 
 /** @param {string} label @param {Fields} fields */
 function labelled(label, fields = {}) {
-  const entries = Object.entries(fields).map(([name, value]) => [`${label} ${name}`, value]);
+  const entries = Object.entries(fields).map(([name, value]) => [
+    `${label} ${name}`,
+    typeof value === "string" ? formatValue(value) : value,
+  ]);
   return Object.fromEntries(entries);
 }
 

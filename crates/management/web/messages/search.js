@@ -3,7 +3,7 @@
 /** @import { Message, SearchPage } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 /** @import { Selection } from "./bulk.js" */
-import { parseExactly, path, search, send } from "../lib/api.js";
+import { path, post, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, reason } from "../lib/format.js";
 import { input, valuesOf } from "../parts/fields.js";
@@ -151,6 +151,6 @@ export class MessageSearch {
     const count = PAGE_SIZE - messages.length;
     const query = search({ from, count, truncate: PAYLOAD_BYTES_MAX, work_ms: WORK_MS });
     const target = path`queues/${vhost}/${name}/messages/search` + query;
-    return parseExactly(await (await send("POST", target, conditions.toRequest())).text());
+    return post(target, conditions.toRequest());
   }
 }

@@ -3,7 +3,7 @@
 
 /** @import { StreamMessage, StreamPage } from "../api.js" */
 /** @import { Query } from "../lib/api.js" */
-import { getExactly, path } from "../lib/api.js";
+import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, reason } from "../lib/format.js";
 import { input, valuesOf } from "../parts/fields.js";
@@ -119,7 +119,7 @@ export class StreamBrowser {
   #read(position) {
     const [vhost, name] = this.view.names;
     const query = { ...position, count: PAGE_SIZE, truncate: PAYLOAD_BYTES_MAX };
-    return getExactly(path`streams/${vhost}/${name}/messages`, query);
+    return get(path`streams/${vhost}/${name}/messages`, query);
   }
 
   /**

@@ -8,7 +8,7 @@ import { path, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, exchangeName, pluralize } from "../lib/format.js";
 import { destroyButton, openDialog } from "./dialog.js";
-import { input, pairsField, readPairs, select } from "./fields.js";
+import { nameInput, pairsField, readHeaders, select } from "./fields.js";
 import { Listing } from "./listing.js";
 import { badge, button, card, code, exchangeLink, link, pairs } from "./widgets.js";
 
@@ -54,7 +54,6 @@ export class Bindings {
       hasCounts && {
         title: "Matched",
         count: (row) => ("group" in row ? undefined : (row.matched ?? undefined)),
-        wide: true,
       },
       hasCounts && { title: "Last match", cell: ofBinding(lastMatch), wide: true },
       hasActivity && isSource && { title: "Messages", count: (row) => row.messages, wide: true },
@@ -107,24 +106,24 @@ export class Bindings {
     const other =
       role === "source"
         ? [
-            input("To", "to", { required: true }),
+            nameInput("To", "to", { required: true }),
             select("Destination type", "kind", [
               ["q", "queue"],
               ["e", "exchange"],
             ]),
           ]
-        : input("From exchange", "from", { required: true });
+        : nameInput("From exchange", "from", { required: true });
     openDialog({
       title: `Add binding for “${name}”`,
       verb: "Bind",
       body: [
         h("div", "beside", other),
-        input("Routing key", "key"),
+        nameInput("Routing key", "key"),
         pairsField("Arguments", "arguments", ["x-match"]),
       ],
       async act(form) {
         const { from = name, to = name, kind = role === "queue" ? "q" : "e" } = form;
-        const body = { routing_key: form.key, arguments: readPairs(form.arguments) };
+        const body = { routing_key: form.key, arguments: readHeaders(form.arguments) };
         await send("POST", path`bindings/${vhost}/e/${from}/${kind}/${to}`, body);
         return "Binding added.";
       },

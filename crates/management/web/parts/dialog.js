@@ -85,6 +85,8 @@ class Dialog {
     // Typing leaves the button enabled, so that Enter works at once.
     this.form.oninput = (event) => this.#reassess(event instanceof InputEvent ? TYPING_MS : 0);
     this.#reassess(0);
+    // An action that loads before it opens its dialog may have been started twice.
+    document.querySelector("dialog")?.close();
     document.body.append(this.#element);
     this.#element.showModal();
   }
@@ -166,6 +168,7 @@ class Dialog {
     try {
       const status = await this.#options.act(values, changes(this.#initial, values), impact);
       toast(impact.outcome ? `${status} ${impact.outcome}` : status);
+      addEventListener("click", ignoreRepeatedClick, { capture: true, once: true });
       this.#element.close();
     } catch (error) {
       if (this.#element.open) {
@@ -175,6 +178,16 @@ class Dialog {
     }
     announceChange();
   }
+}
+
+/**
+ * The second click of a double click must not press the button that the first has uncovered.
+ * @param {MouseEvent} event
+ */
+function ignoreRepeatedClick(event) {
+  if (event.detail < 2) return;
+  event.stopPropagation();
+  event.preventDefault();
 }
 
 /**

@@ -83,7 +83,7 @@ export class ExchangeWatch {
           notice("warn", "Some messages are missing", `${missing.join(", ")} cannot be observed.`),
         ...(this.#page?.notes ?? []).map((note) => notice("warn", "Messages may be missing", note)),
         table(this.#messages, this.#run ? waiting : "No messages.", [
-          { title: "Routing key", cell: (m) => code(m.routing_key) },
+          { title: "Routing key", cell: (m) => h("span", "name", code(m.routing_key)) },
           { title: "From", cell: (m) => origin(m, name), wide: true },
           { title: "Matched bindings", cell: (m) => m.route && bindings(m.route), wide: true },
           { title: "Queues", cell: (m) => (m.route ? queues(vhost, m.route) : "hidden (BCC)") },
@@ -130,5 +130,6 @@ const more = (count) => count > 0 && h("span", "muted", `${number(count)} more`)
 /** @param {WatchedMessage} message */
 function payload({ payload, payload_bytes: size, payload_encoding: encoding }) {
   const note = pluralize(size, "byte") + (encoding === "base64" ? ", in Base64" : "");
-  return [code(size > PAYLOAD_BYTES_MAX ? `${payload}…` : payload), h("small", "", note)];
+  const excerpt = code(size > PAYLOAD_BYTES_MAX ? `${payload}…` : payload);
+  return [h("span", "name", excerpt), h("small", "", note)];
 }

@@ -2,10 +2,10 @@
 
 /** @import { Fields } from "../api.js" */
 /** @import { Attributes } from "../lib/dom.js" */
-import { parseExactly } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { h, withValue } from "../lib/dom.js";
 import { scope, vhosts } from "../lib/session.js";
 import { withoutUnit } from "../lib/units.js";
+import { readValue } from "../lib/values.js";
 import { button } from "./widgets.js";
 
 /** @param {string} label @param {Element} control */
@@ -35,9 +35,29 @@ export function select(label, name, options, chosen, more) {
 
 export const vhostField = (among = vhosts()) => select("Virtual host", "vhost", among, scope.get());
 
-/** @param {string} [fixed] Name of an existing object; makes the field read-only. */
-export function nameField(fixed) {
-  return input("Name", "name", { required: true, value: fixed, readonly: !!fixed });
+/**
+ * Returns a dialog's field for a name or key. It remarks on values that are valid, but rarely meant.
+ * @param {string} label @param {string} name @param {Attributes} [more]
+ * @param {(value: string) => string | false} [remarkOn] Returns a further remark.
+ */
+export function nameInput(label, name, more, remarkOn) {
+  const remark = h("small", { class: "lacking", "aria-live": "polite", hidden: true });
+  const oninput = withValue((value) => {
+    const spaces = value !== value.trim() && "The spaces at its start or end are part of it.";
+    remark.textContent = [spaces, remarkOn?.(value)].filter(Boolean).join(" ");
+    remark.hidden = !remark.textContent;
+  });
+  const element = input(label, name, { ...more, oninput });
+  element.append(remark);
+  return element;
+}
+
+/**
+ * @param {string} [fixed] Name of an existing object; makes the field read-only.
+ * @param {(value: string) => string | false} [remarkOn]
+ */
+export function nameField(fixed, remarkOn) {
+  return nameInput("Name", "name", { required: true, value: fixed, readonly: !!fixed }, remarkOn);
 }
 
 /** @param {string} label @param {string} name */
@@ -86,16 +106,9 @@ export function splitPairs(text) {
  * @returns {Fields}
  */
 export function readPairs(text, keyOf) {
-  const typed = (/** @type {string} */ value) => {
-    try {
-      return parseExactly(value);
-    } catch {
-      return value;
-    }
-  };
   const pairs = splitPairs(text).map(([name, value]) => [
     name,
-    withoutUnit(keyOf?.(name) ?? "", value) ?? typed(value),
+    withoutUnit(keyOf?.(name) ?? "", value) ?? readValue(value),
   ]);
   return Object.fromEntries(pairs);
 }
@@ -106,7 +119,11 @@ export const readArguments = (text) => readPairs(text, (name) => /^x-(.+)/.exec(
 /** Parses the definition of a policy. @param {string} text */
 export const readDefinition = (text) => readPairs(text, (name) => name.replace(/^x-/, ""));
 
-/** Parses headers. Only those that the broker reads may have a unit. @param {string} text */
+/**
+ * Parses headers to publish, trace, search for or bind. Only those that the broker reads may have a
+ * unit.
+ * @param {string} text
+ */
 export const readHeaders = (text) =>
   readPairs(text, (name) => /^x-(cache-ttl|delay|delivery-delay)$/.exec(name)?.[1]);
 

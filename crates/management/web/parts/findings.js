@@ -6,6 +6,7 @@ import { get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { reason } from "../lib/format.js";
 import { has } from "../lib/session.js";
+import { address } from "../lib/view.js";
 import { code, exchangeLink, link, notice } from "./widgets.js";
 
 /** Loads findings in the background: the checks visit every queue, and must not delay a view. */
@@ -68,10 +69,11 @@ const withCommands = (text) =>
   text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? code(part) : part));
 
 /** @param {Finding} finding */
-function subjectLinks({ vhost, queue, exchange, node }) {
+function subjectLinks({ vhost, queue, exchange, shovel, node }) {
   const links = [
     vhost !== undefined && queue !== undefined && link("queues", vhost, queue),
     vhost !== undefined && exchange !== undefined && exchangeLink(vhost, exchange),
+    shovel !== undefined && h("a", { href: address("links") }, shovel),
     node !== undefined && has("monitoring") && link("nodes", node),
   ];
   return h("span", "subjects", links);

@@ -9,6 +9,7 @@ import { ApiError, get, search, send } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { scope } from "../lib/session.js";
+import { parseExactly } from "../lib/values.js";
 import { TYPING_MS } from "../lib/view.js";
 import { columnsButton, isShown } from "./columns.js";
 import { table } from "./table.js";
@@ -53,7 +54,7 @@ export class Listing {
       });
       const response = await send("GET", target + query);
       /** @type {Page<Row>} */
-      const found = await response.json();
+      const found = parseExactly(await response.text());
       found.silentNodes = response.headers.get("warren-silent-nodes");
       if (found.items.length || !page) return found;
     } catch (error) {
@@ -83,13 +84,14 @@ export class Listing {
   /**
    * @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns
    * @param {string} [by] The fields that the filter matches, where "name" would be misleading.
+   * @param {string} [emptyText]
    */
-  card(page, noun, columns, by) {
+  card(page, noun, columns, by, emptyText) {
     const partial =
       page.silentNodes && badge(`partial: no response from ${page.silentNodes}`, "warn");
     const controls = h("div", "row", this.pager(page), columnsButton(noun, columns));
     const head = h("header", "", this.search(by ? `by ${by}` : noun), partial, controls);
-    return h("section", "card", head, this.table(page, noun, columns));
+    return h("section", "card", head, this.table(page, noun, columns, emptyText));
   }
 
   /** @param {string} subject */
@@ -105,10 +107,10 @@ export class Listing {
   }
 
   /** @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns */
-  table(page, noun, columns) {
+  table(page, noun, columns, emptyText = `No ${noun}.`) {
     if (page.errorMessage) return h("pre", "failure padded", page.errorMessage);
     const shown = columns.filter((column) => column && isShown(noun, column));
-    return table(page.items, `No ${noun}${page.total_count ? " match" : ""}.`, shown, {
+    return table(page.items, page.total_count ? `No ${noun} match.` : emptyText, shown, {
       by: this.queryParam("sort") ?? "",
       reverse: !!this.queryParam("reverse"),
       change: (sort, reverse) => this.setQuery({ sort, reverse: reverse ? "true" : "" }),

@@ -7,7 +7,7 @@ import { openDialog } from "./dialog.js";
 import {
   checkbox,
   field,
-  input,
+  nameInput,
   pairsField,
   readHeaders,
   readPairs,
@@ -48,7 +48,7 @@ export function publishButton(vhost, exchange, queue) {
       title: `Publish to “${queue ?? exchange}”`,
       verb: "Publish message",
       body: [
-        !queue && input("Routing key", "key"),
+        !queue && nameInput("Routing key", "key"),
         field("Payload", h("textarea", { name: "payload", rows: 5, spellcheck: "false" })),
         h(
           "div",

@@ -105,9 +105,11 @@ const circumstances = ({ user, via, peer, cause, undoes }) =>
 /** @param {string} kind */
 const summarized = (kind) => `Too large to keep. It may have included this ${kind}.`;
 
-/** @param {RoutingChange} change */
+/** An undo never deletes a queue or a virtual host. @param {RoutingChange} change */
 const mayUndo = ({ action, summary, objects }) =>
-  !summary && !action.startsWith("vhost.") && !objects.some((o) => o.kind === "queue" && o.after);
+  !summary &&
+  !action.startsWith("vhost.") &&
+  !objects.some(({ kind, before }) => kind === "queue" && !before);
 
 /** @param {RoutingChange | RoutingUndo} change */
 function effects({ objects, more_objects }) {

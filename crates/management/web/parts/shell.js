@@ -19,6 +19,10 @@ export class Shell extends HTMLElement {
   #listening = new AbortController();
   /** @type {AnyView | undefined} */
   #view;
+  /** @type {Section | undefined} The section on display. */
+  #section;
+  /** The session as of the last time that the menu was drawn. */
+  #drawnSession = "";
 
   connectedCallback() {
     const { signal } = this.#listening;
@@ -27,6 +31,7 @@ export class Shell extends HTMLElement {
     addEventListener("visibilitychange", () => this.#onVisibilityChange(), { signal });
     addEventListener("resize", () => this.#view?.draw(), { signal });
     addEventListener("keydown", (event) => this.#findOnSlash(event), { signal });
+    this.#status.onpoll = () => this.#checkSession();
     const content = h("div", "", this.#status, this.#main);
     this.append(this.#side, content, h("div", { class: "toasts", role: "status" }));
     this.#navigate();
@@ -36,14 +41,15 @@ export class Shell extends HTMLElement {
     this.#listening.abort();
   }
 
-  /**
-   * Navigates and reloads the session, since virtual hosts and permissions can change at any time.
-   */
-  async #onHashChange() {
+  #onHashChange() {
     this.#navigate();
-    const before = JSON.stringify(session);
+    this.#checkSession();
+  }
+
+  /** Reloads the session, since tags, virtual hosts and permissions can change at any time. */
+  async #checkSession() {
     await loadSession().catch(console.warn);
-    if (JSON.stringify(session) !== before) this.#redraw();
+    if (JSON.stringify(session) !== this.#drawnSession) this.#redraw();
   }
 
   #onVisibilityChange() {
@@ -69,7 +75,7 @@ export class Shell extends HTMLElement {
     const placeholder = section
       ? h("p", "loading", "Loading…")
       : notice("warn", "This page does not exist, or you do not have access to it.");
-    this.#view = undefined;
+    [this.#section, this.#view] = [section, undefined];
     this.#main.replaceChildren(placeholder);
     document.title = [names.at(-1), section?.title, "Warren"].filter(Boolean).join(" · ");
     this.#drawSide();
@@ -101,10 +107,13 @@ export class Shell extends HTMLElement {
     if (!this.isConnected) return;
     this.#drawSide();
     this.#status.refresh();
-    this.#view?.refresh();
+    // The user may have lost or gained the tag for the section.
+    if (currentRoute().section === this.#section) this.#view?.refresh();
+    else this.#show();
   }
 
   #drawSide() {
+    this.#drawnSession = JSON.stringify(session);
     const onchange = withValue((vhost) => {
       scope.set(vhost);
       history.replaceState(null, "", address(currentRoute().section?.name ?? ""));
@@ -172,7 +181,7 @@ export class Shell extends HTMLElement {
 }
 
 /** @param {Section} section */
-const isAllowed = ({ tag }) => !tag || has(tag);
+const isAllowed = ({ tags }) => !tags || tags.some(has);
 
 /** @param {Section} section */
 function entry(section) {

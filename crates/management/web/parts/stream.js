@@ -1,9 +1,10 @@
 // The cards that the queue view shows for a stream: its offsets, consumer lag and stored offsets.
 
 /** @import { AllowedNames, StoredOffset, RunningStream } from "../api.js" */
-import { get, parseExactly, path, post, put } from "../lib/api.js";
+import { get, path, post, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, number, pluralize } from "../lib/format.js";
+import { parseExactly } from "../lib/values.js";
 import { destroyButton, openDialog } from "./dialog.js";
 import { checkbox, input } from "./fields.js";
 import { table } from "./table.js";

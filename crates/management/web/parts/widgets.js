@@ -6,6 +6,7 @@ import { search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { exchangeName, plain } from "../lib/format.js";
 import { has, session } from "../lib/session.js";
+import { formatValue } from "../lib/values.js";
 import { address } from "../lib/view.js";
 
 /** @param {string} title @param {Content} subtitle @param {Content[]} actions */
@@ -61,7 +62,7 @@ export const exchangeLink = (vhost, name) => link("exchanges", vhost, exchangeNa
 /** @param {string} [name] */
 export function state(name = "unknown") {
   const isHealthy = ["running", "leader", "follower", "up", "single active"].includes(name);
-  const isBad = ["down", "alarm", "unavailable"].includes(name);
+  const isBad = ["down", "alarm", "unavailable", "full"].includes(name);
   return h("span", `state ${isHealthy ? "good" : isBad ? "bad" : "warn"}`, name);
 }
 
@@ -89,7 +90,7 @@ export function fieldTable(all) {
  */
 function nested(value) {
   const items = [value].flat();
-  const tables = items.filter((item) => item instanceof Object);
+  const tables = items.filter((item) => item instanceof Object && !(item instanceof Number));
   if (!items.length || tables.length < items.length) return code(plain(value));
   return h(
     "div",
@@ -103,7 +104,7 @@ export function pairs(all) {
   return h(
     "span",
     "row",
-    Object.entries(all).map(([k, v]) => code(`${k}: ${plain(v)}`)),
+    Object.entries(all).map(([k, v]) => code(`${k}: ${formatValue(v)}`)),
   );
 }
 

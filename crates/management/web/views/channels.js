@@ -4,9 +4,10 @@
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { number, pluralize, rate } from "../lib/format.js";
+import { number, rate } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { clientsHeading, noClients } from "../parts/clients.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Listing } from "../parts/listing.js";
 import { LiveRates } from "../parts/live-rates.js";
@@ -66,8 +67,14 @@ export class ChannelsView extends View {
   /** @param {Page<Channel>} page */
   render(page) {
     return [
-      heading("Channels", pluralize(page.total_count, "channel")),
-      this.#listing.card(page, "channels", channelColumns(), "address"),
+      clientsHeading("Channels", "channel", page),
+      this.#listing.card(
+        page,
+        "channels",
+        channelColumns(),
+        "address or user",
+        noClients("channels"),
+      ),
     ];
   }
 }

@@ -4,9 +4,10 @@
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, plain, pluralize, rate } from "../lib/format.js";
+import { bytes, plain, rate } from "../lib/format.js";
 import { has, scope, session } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
+import { clientsHeading, noClients } from "../parts/clients.js";
 import { connectionClosure } from "../parts/deletions.js";
 import { destroyButton } from "../parts/dialog.js";
 import { Listing } from "../parts/listing.js";
@@ -37,8 +38,14 @@ export class ConnectionsView extends View {
   /** @param {Page<Connection>} page */
   render(page) {
     return [
-      heading("Connections", pluralize(page.total_count, "connection")),
-      this.#listing.card(page, "connections", columns(), "address, connection name or client id"),
+      clientsHeading("Connections", "connection", page),
+      this.#listing.card(
+        page,
+        "connections",
+        columns(),
+        "address, name, client id or user",
+        noClients("connections"),
+      ),
     ];
   }
 }

@@ -1,12 +1,11 @@
 // The list of all consumers.
 
 /** @import { Consumer, Page } from "../api.js" */
-import { pluralize } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { clientsHeading, noClients } from "../parts/clients.js";
 import { consumerColumns } from "../parts/consumers.js";
 import { Listing } from "../parts/listing.js";
-import { heading } from "../parts/widgets.js";
 
 /** @extends {View<Page<Consumer>>} */
 export class ConsumersView extends View {
@@ -20,12 +19,13 @@ export class ConsumersView extends View {
   /** @param {Page<Consumer>} page */
   render(page) {
     return [
-      heading("Consumers", pluralize(page.total_count, "consumer")),
+      clientsHeading("Consumers", "consumer", page),
       this.#listing.card(
         page,
         "consumers",
         consumerColumns(scope.isMixed()),
-        "consumer tag or queue",
+        "consumer tag, queue or user",
+        noClients("consumers"),
       ),
     ];
   }

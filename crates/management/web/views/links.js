@@ -4,6 +4,7 @@
 /** @import { Impact } from "../parts/confirmation.js" */
 import { path, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { number } from "../lib/format.js";
 import { has, scope, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { discardImpact } from "../links/backlog.js";
@@ -22,6 +23,12 @@ const TONES = new Map([
   ["active", "good"],
   ["terminated", "bad"],
   ["error", "bad"],
+  ["stuck", "bad"],
+]);
+/** Why a running link is not forwarding at present, by its `blocked_status`. */
+const WAITS = new Map([
+  ["flow", "The destination refuses messages"],
+  ["blocked", "The destination blocks publishers"],
 ]);
 const UPSTREAM_KEYS = ["max-hops", "expires", "message-ttl", "prefetch-count", "ack-mode"];
 
@@ -52,7 +59,7 @@ export class LinksView extends View {
         this.#shovels.table(shovels, "shovels", [
           { title: "Name", cell: (s) => s.name, sort: "name" },
           vhostColumn(),
-          { title: "State", cell: (s) => status(s.state, s.failed_end, s.reason), sort: "state" },
+          { title: "State", cell: (s) => linkStatus(s, s.state, s.reason), sort: "state" },
           { title: "From", cell: (s) => end(s, "src") },
           { title: "To", cell: (s) => end(s, "dest") },
           { title: "Node", cell: (s) => s.node, wide: true },
@@ -84,7 +91,7 @@ export class LinksView extends View {
           { title: "Object", cell: (l) => `${l.type} ${l.exchange ?? l.queue}` },
           vhostColumn(),
           { title: "Upstream", cell: (l) => l.upstream, sort: "upstream" },
-          { title: "State", cell: (l) => status(l.status, l.failed_end, l.error), sort: "status" },
+          { title: "State", cell: (l) => linkStatus(l, l.status, l.error), sort: "status" },
           { title: "Node", cell: (l) => l.node, wide: true },
           { title: "Forwarded", count: (l) => l.forwarded, wide: true },
           allowed && { title: "", cell: (l) => l.node !== "" && restartButton(l), end: true },
@@ -93,6 +100,19 @@ export class LinksView extends View {
       ),
     ];
   }
+}
+
+/**
+ * As in RabbitMQ, the API's state is `running` even if the destination accepts nothing.
+ * @param {Shovel | FederationLink} link @param {string} state @param {string} [reason]
+ */
+function linkStatus({ failed_end, blocked_status, stuck, pending }, state, reason) {
+  const wait = state === "running" && WAITS.get(blocked_status);
+  if (!wait) return status(state, failed_end, reason);
+  const cause = stuck
+    ? stuck[0].toUpperCase() + stuck.slice(1)
+    : `${wait}; ${number(pending)} pending`;
+  return [...status(stuck ? "stuck" : blocked_status), h("p", "muted", cause)];
 }
 
 /** @param {string} state @param {string} [failedEnd] @param {string} [reason] */

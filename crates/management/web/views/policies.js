@@ -2,10 +2,11 @@
 // the messages that queues would lose.
 
 /** @import { Fields, Page, Policy, PolicyPreview } from "../api.js" */
-import { get, parseVerbatim, path, post, put, send } from "../lib/api.js";
+import { get, path, post, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, reason } from "../lib/format.js";
 import { has, scope, vhosts } from "../lib/session.js";
+import { parseVerbatim } from "../lib/values.js";
 import { View } from "../lib/view.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import {

@@ -28,6 +28,7 @@ import {
   missingExchanges,
   settingsCard,
 } from "../parts/queue-settings.js";
+import { queueState } from "../parts/queue-state.js";
 import { ObjectHistory } from "../parts/routing-history.js";
 import { streamCards } from "../parts/stream.js";
 import { table } from "../parts/table.js";
@@ -116,7 +117,7 @@ export class QueueView extends View {
       `Queue in ${queue.vhost}`,
       badge(queue.type),
       features(queue),
-      state(queue.paused ? "paused" : queue.state),
+      queueState(queue),
     ];
     return [
       heading(queue.name, about, queueActions(queue, allowed)),
@@ -199,6 +200,7 @@ function details(queue, missing) {
     Redelivered: rated("redeliver"),
     "Dead-lettered": rated("dead_letter"),
     Dropped: rated("drop"),
+    "Publishes refused": ifAny(queue.messages_refused),
     Discarded: !!queue.messages_discarded && pairs(queue.messages_discarded),
     "Duplicates dropped": ifAny(queue.messages_deduplicated),
     "Deduplication keys": ifAny(queue.deduplication_keys),

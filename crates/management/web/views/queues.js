@@ -17,9 +17,10 @@ import {
   vhostField,
 } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
+import { isUnhindered, queueState } from "../parts/queue-state.js";
 import { vhostColumn } from "../parts/table.js";
 import { knownRate } from "../parts/traffic.js";
-import { button, features, heading, link, state } from "../parts/widgets.js";
+import { button, features, heading, link } from "../parts/widgets.js";
 
 const OPTIONAL = { optional: true, end: true };
 
@@ -43,12 +44,7 @@ export class QueuesView extends View {
         { title: "Type", cell: (q) => q.type, sort: "type", wide: true },
         { title: "Features", cell: features, wide: true },
         { title: "Node", cell: (q) => q.node, sort: "node", wide: true },
-        {
-          title: "State",
-          cell: (q) => state(q.paused ? "paused" : q.state),
-          sort: "state",
-          wide: true,
-        },
+        { title: "State", cell: queueState, sort: "state", wide: page.items.every(isUnhindered) },
         { title: "Ready", count: (q) => q.messages_ready, sort: "messages_ready" },
         {
           title: "Unacked",
@@ -61,6 +57,11 @@ export class QueuesView extends View {
           title: "Parked",
           count: (q) => q.messages_parked,
           sort: "messages_parked",
+        },
+        page.items.some((q) => q.messages_refused) && {
+          title: "Refused",
+          count: (q) => q.messages_refused,
+          sort: "messages_refused",
         },
         { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
         {

@@ -1,7 +1,7 @@
 // Lists and deletes the retained MQTT messages of a virtual host.
 
 /** @import { RetainedMessage, RetainedPage } from "../api.js" */
-import { getExactly, path, post } from "../lib/api.js";
+import { get, path, post } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { scope, vhosts } from "../lib/session.js";
@@ -39,7 +39,7 @@ export class RetainedView extends View {
       truncate: PAYLOAD_BYTES_MAX,
     };
     // The page must keep its controls, because another filter may be permitted.
-    return getExactly(path`retained/${vhost}`, query).catch((error) => {
+    return get(path`retained/${vhost}`, query).catch((error) => {
       if (error.status !== 401) throw error;
       return { messages: [], refusal: error.message };
     });

@@ -4,12 +4,12 @@
 /** @import { Expansion } from "../topology/graph.js" */
 import { get, path } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
-import { exchangeName, number, plain, pluralize, reason } from "../lib/format.js";
+import { bytes, exchangeName, number, pluralize, reason } from "../lib/format.js";
 import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
 import { observedPeriod } from "../parts/exchange-keys.js";
-import { field, input, readPairs, select } from "../parts/fields.js";
+import { field, input, readHeaders, select } from "../parts/fields.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
 import { badge, card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
@@ -61,7 +61,8 @@ export class TopologyView extends View {
   async #trace(vhost) {
     const exchange = this.query.get("exchange");
     if (!exchange) return undefined;
-    const header = Object.entries(readPairs(this.query.get("headers") ?? "")).map(traceable);
+    const headers = Object.entries(readHeaders(this.query.get("headers") ?? ""));
+    const header = headers.map(([name, value]) => `${name}=${JSON.stringify(value)}`);
     return get("routing/explain", { vhost, exchange, header, routing_key: this.query.get("key") });
   }
 
@@ -208,18 +209,6 @@ function unlisted({ exchanges, dead_letters }) {
   return named.filter((name) => !listed.has(name));
 }
 
-/**
- * Formats a header for the trace API, which parses integers and booleans and treats any other text
- * as a string. Throws if that would change the value's type.
- * @param {[string, unknown]} header
- */
-function traceable([name, value]) {
-  const text = plain(value);
-  if ((typeof value === "string") === /^([+-]?\d+|true|false)$/.test(text))
-    throw new Error(`Cannot trace header “${name}” with the value ${JSON.stringify(value)}.`);
-  return `${name}=${text}`;
-}
-
 /** @param {Trace} trace */
 function outcome({ failure, error, unroutable, queues, steps }) {
   if (failure) return notice("warn", "Failed to trace the message", failure);
@@ -228,23 +217,29 @@ function outcome({ failure, error, unroutable, queues, steps }) {
   if (!queues.length)
     return notice("warn", `The message would be unroutable${remembered}`, unroutable);
   const full = queues.find((queue) => queue.full);
-  if (full)
-    return notice(
-      "bad",
-      "The publisher would get a nack",
-      `Queue “${full.name}” is full (${full.full}), and rejects publishes.`,
-    );
+  if (full) {
+    const rejected = full.room_bytes ? `bodies larger than ${bytes(full.room_bytes)}` : "publishes";
+    const cause = `Queue “${full.name}” is full (${full.full}), and rejects ${rejected}.`;
+    return notice("bad", "The publisher would get a nack", cause);
+  }
+  const [tightest] = queues
+    .flatMap(({ name, room_bytes: room }) => (room === undefined ? [] : { name, room }))
+    .sort((a, b) => a.room - b.room);
   const reached = pluralize(queues.length, "queue");
   const names = queues
     .slice(0, 8)
     .map(({ name }) => name)
     .join(", ");
   return notice(
-    "good",
+    tightest ? "accent" : "good",
     steps.some((step) => step.random)
       ? `The message could reach ${reached}, depending on a random choice`
       : `The message would reach ${reached}`,
-    queues.length > 8 ? `${names}, …` : names,
+    [
+      queues.length > 8 ? `${names}, …` : names,
+      tightest &&
+        `\nQueue “${tightest.name}” has room for ${bytes(tightest.room)}, and rejects a larger body.`,
+    ],
   );
 }
 

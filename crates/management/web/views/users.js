@@ -20,6 +20,9 @@ const TAGS = {
   impersonator: "can publish messages with the user_id of another user",
 };
 
+/** HTTP's basic authentication ends the name at the first colon. */
+const COLON_REMARK = "A user with a colon in the name cannot log in to this UI or the HTTP API.";
+
 /** @typedef {[Page<User>, Pick<User, "name">[]]} Data The users, and those without permissions. */
 
 /** @extends {View<Data>} */
@@ -85,7 +88,7 @@ function edit(user) {
     title: user ? "Update this user" : "Add a user",
     verb: "Save",
     body: [
-      nameField(user?.name),
+      nameField(user?.name, (name) => name.includes(":") && COLON_REMARK),
       input("Password", "password", {
         type: "password",
         autocomplete: "new-password",
