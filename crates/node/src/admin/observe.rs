@@ -279,7 +279,7 @@ pub(crate) async fn execute_request(
         AdminRequest::Links { after } => {
             let page = admin
                 .links
-                .reports(after.as_ref(), super::links::REPORTS_PER_PAGE);
+                .reports_with_paused(after.as_ref(), super::links::REPORTS_PER_PAGE);
             serde_json::to_vec(&page).ok()
         }
         AdminRequest::RestartLink { id } => serde_json::to_vec(&admin.links.restart(&id)).ok(),
