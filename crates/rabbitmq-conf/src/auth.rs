@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::utf8_percent_encode;
+use toml::map::Entry;
 use toml::{Table, Value};
 use warren_model::URL_ESCAPED;
 
@@ -86,6 +87,7 @@ const HTTP: &[Rule] = &[
 const NO_GROUPS: &str = "LDAP users have no tags or permissions until you map their groups to scopes in auth.ldap.groups.";
 const ONE_ACCOUNT: &str = "Warren has one LDAP service account. The account of auth_ldap.dn_lookup_bind also searches for groups.";
 const ISSUER_CHECK: &str = "Unlike RabbitMQ, Warren checks a token's issuer (iss) against auth.oauth2.issuer. It accepts both the v1.0 and the v2.0 issuer of an Entra ID tenant. Add other issuers or tenants to auth.oauth2.accepted_issuers.";
+const AUDIENCE: &str = "Like RabbitMQ 3.13 and 4.0, the UI's login names the resource server as its audience, which Auth0 requires. Those releases also send it as resource. To send other parameters, set auth.sso.authorization_endpoint_params.";
 const TOKEN_CHECKS: &str = "Warren refuses a token that names no user or is not valid yet (nbf), and one without an expiry time (exp) unless auth.oauth2.require_exp is false. Check a token with `warrenctl auth explain --token-stdin`.";
 
 impl Conversion {
@@ -228,6 +230,15 @@ impl Conversion {
                 // RabbitMQ uses this method, so the client is registered for it.
                 let method = "client_secret_post".into();
                 sso.insert("token_endpoint_auth_method".to_owned(), method);
+            }
+            // Only RabbitMQ 4.1 and later have a setting for the parameters. They stopped sending
+            // `resource`, because Entra ID refuses it.
+            if let Some(id) = section.get("resource_server_id")
+                && let Entry::Vacant(parameters) = sso.entry("authorization_endpoint_params")
+            {
+                let audience = Table::from_iter([("audience".to_owned(), id.clone())]);
+                parameters.insert(audience.into());
+                self.notes.push(AUDIENCE);
             }
             if self.take_flag("management.oauth_disable_basic_auth")? == Some(false) {
                 sso.insert("password_form".to_owned(), true.into());

@@ -2,6 +2,7 @@
 
 import threading
 import time
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
@@ -297,6 +298,38 @@ def test_public_client_signs_on_whether_provider_requires_or_refuses_origin(tmp_
             provider.requests.clear()
             response = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "code": code, "verifier": "v"}, timeout=30)
             assert (response.ok, len(provider.asked("/token"))) == (code != "expired", attempts), code
+
+
+def test_session_is_renewed_whether_provider_requires_or_refuses_scope(tmp_path):
+    scopes, issued = "openid offline_access api://warren/ui", {"access_token": "issued"}
+    # For each refresh token, the responses without and with a scope.
+    cases = {
+        "entra": ((400, {"error": "invalid_request", "error_codes": [90009]}), issued),
+        "partly-granted": (issued, (400, {"error": "invalid_scope"})),
+        "expired": ((400, {"error": "invalid_grant"}), issued),
+    }
+
+    def respond(path, form):
+        if path == "/token":
+            return cases[form["refresh_token"]][form.get("scope") == scopes]
+        return {"jwks_uri": f"{provider.url}/keys", "token_endpoint": f"{provider.url}/token"}
+
+    sso = {"auth.sso.client_id": "ui", "auth.sso.scopes": scopes}
+    with WebService(respond) as provider, node_with(tmp_path, OAUTH2 | sso | {"auth.oauth2.issuer": provider.url}) as node:
+        ui_url = f"http://{HOST}:{node.http}/"
+        for token in cases:
+            response = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "refresh_token": token}, timeout=30)
+            assert response.ok == (token != "expired"), token
+
+
+@pytest.mark.parametrize(("setting", "expected"), [("", {"audience": "warren"}), ("management.oauth_authorization_endpoint_params.prompt = login", {"prompt": "login"})])
+def test_converted_single_sign_on_sends_audience_unless_parameters_are_set(tmp_path, setting, expected):
+    (tmp_path / "rabbitmq.conf").write_text(
+        "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = warren\nauth_oauth2.issuer = https://login.example.com\n"
+        f"management.oauth_enabled = true\nmanagement.oauth_client_id = ui\n{setting}\n"
+    )
+    converted = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+    assert tomllib.loads(converted)["auth"]["sso"]["authorization_endpoint_params"] == expected
 
 
 def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):

@@ -121,7 +121,19 @@ impl OpenIdSignOn {
                 .with("grant_type", "refresh_token")
                 .with("refresh_token", token),
         };
-        let (status, body) = self.post_as_client(&endpoint, form, origin).await?;
+        let (mut status, mut body) = self
+            .post_as_client(&endpoint, form.clone(), origin.clone())
+            .await?;
+        // Entra ID refuses a refresh without a scope if the client is also the API. The first request
+        // has none, because other providers refuse a scope that the user was not granted.
+        if let (Grant::Refresh(_), Some(scopes)) = (grant, &self.section.scopes)
+            && status == 400
+            && body["error"] != "invalid_grant"
+            && !self.section.token_endpoint_params.contains_key("scope")
+        {
+            let form = form.with("scope", scopes);
+            (status, body) = self.post_as_client(&endpoint, form, origin).await?;
+        }
         let text = |name: &str| body[name].as_str().map(str::to_owned);
         let Some(access_token) = text("access_token").filter(|_| status == 200) else {
             // The error's description is left out, because some providers quote the grant in it.
