@@ -1,7 +1,7 @@
 //! The counters of the messages that this node's clients publish and receive.
 //!
 //! RabbitMQ's global counters have one series for each protocol. Its channel counters have no
-//! label, and are the sums over all protocols.
+//! label, and are the sums over all protocols, except that MQTT's dropped messages are left out.
 
 use super::write_global;
 use crate::exposition::Exposition;
@@ -111,7 +111,12 @@ fn write_message_counters(out: &mut Exposition, node: &Node) {
                 .map_or(0, |(_, total)| total)
         };
         write_global(out, name, help, total);
-        let sum: u64 = ClientProtocol::ALL.into_iter().map(total).sum();
+        // Alerts read this counter, and a topic without subscribers is normal in MQTT.
+        let is_summed = |protocol: &ClientProtocol| {
+            (internal_name, *protocol) != ("drop_unroutable", ClientProtocol::Mqtt)
+        };
+        let summed = ClientProtocol::ALL.into_iter().filter(is_summed);
+        let sum: u64 = summed.map(total).sum();
         out.counter(&format!("rabbitmq_{channel}"), help, sum);
     }
     let help = "Messages delivered to consumers or fetched by basic.get";
