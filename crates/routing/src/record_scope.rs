@@ -13,45 +13,51 @@ pub fn is_binding_record(key: &[u8]) -> bool {
 /// declarers and exposures of bindings are omitted.
 ///
 /// A corrupt record is selected, so that [`Table::restore`](crate::Table::restore) reports it.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a table needs all other records"
+)]
 pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&str>) -> bool {
-    match Record::decode(key, value) {
-        Ok(Record::Exchange(exchange)) => exchange.vhost == vhost,
-        Ok(Record::History { vhost: of, .. } | Record::Store { vhost: of, .. }) => of == vhost,
-        Ok(Record::PreviousArguments(of, target, _) | Record::Hidden(of, Some(target))) => {
-            of == vhost
-                && match target {
-                    Destination::Queue(name) => queue.is_none_or(|queue| queue == name),
-                    Destination::Exchange(_) => true,
-                }
+    let Ok(record) = Record::decode(key, value) else {
+        return true;
+    };
+    let is_of_queue = || queue.is_none_or(|queue| queue_of(&record) == Some(queue));
+    match &record {
+        Record::Exchange(exchange) => exchange.vhost == vhost,
+        Record::History { vhost: of, .. } | Record::Store { vhost: of, .. } => of == vhost,
+        Record::PreviousArguments(of, target, _) | Record::Hidden(of, Some(target)) => {
+            of == vhost && (matches!(target, Destination::Exchange(_)) || is_of_queue())
         }
-        Ok(Record::Queue {
-            vhost: of, name, ..
-        }) => of == vhost && queue.is_none_or(|queue| queue == name),
-        Ok(Record::Binding(binding) | Record::Replay(binding, _)) => {
-            binding.vhost == vhost
-                && queue.is_none_or(|queue| !binding.to_exchange && binding.destination == queue)
+        Record::Queue { vhost: of, .. } => of == vhost && is_of_queue(),
+        Record::Binding(binding) | Record::Replay(binding, _) => {
+            binding.vhost == vhost && is_of_queue()
         }
-        Ok(
-            Record::ConsumerGroup(_)
-            | Record::MqttClient(..)
-            | Record::Declarer(..)
-            | Record::Exposure(_),
-        ) => false,
-        Ok(_) | Err(_) => true,
+        Record::ConsumerGroup(_)
+        | Record::MqttClient(..)
+        | Record::Declarer(..)
+        | Record::Exposure(_) => false,
+        _ => true,
     }
 }
 
 /// Whether a record is that of a queue with this name in any virtual host, or cannot exist without one.
 pub fn is_record_of_queue(key: &[u8], value: &[u8], queue: &str) -> bool {
-    match Record::decode(key, value) {
-        Ok(Record::Queue { name, .. }) => name == queue,
-        Ok(
-            Record::PreviousArguments(_, Destination::Queue(name), _)
-            | Record::Hidden(_, Some(Destination::Queue(name))),
-        ) => name == queue,
-        Ok(
-            Record::Binding(binding) | Record::Replay(binding, _) | Record::Declarer(binding, _),
-        ) => !binding.to_exchange && binding.destination == queue,
-        Ok(_) | Err(_) => false,
+    Record::decode(key, value).is_ok_and(|record| queue_of(&record) == Some(queue))
+}
+
+/// Returns the name of the queue that a record describes or depends on.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no other record needs a queue"
+)]
+fn queue_of<'a>(record: &'a Record<'_>) -> Option<&'a str> {
+    match record {
+        Record::Queue { name, .. }
+        | Record::PreviousArguments(_, Destination::Queue(name), _)
+        | Record::Hidden(_, Some(Destination::Queue(name))) => Some(name),
+        Record::Binding(binding) | Record::Replay(binding, _) | Record::Declarer(binding, _) => {
+            (!binding.to_exchange).then_some(&binding.destination)
+        }
+        _ => None,
     }
 }

@@ -32,6 +32,15 @@ fn unblocking_bytes(limit: u64) -> u64 {
     limit - limit / 10
 }
 
+/// Returns the lowest limit in whole MiB under which `bytes` do not keep a virtual host blocked.
+fn lowest_limit_mib(bytes: u64) -> u64 {
+    let mut mib = bytes >> 20;
+    while unblocking_bytes(mib << 20) < bytes {
+        mib += 1;
+    }
+    mib
+}
+
 impl Table {
     /// Returns how many bytes of a queue with these settings do not count towards `max-bytes`.
     pub fn exempt_bytes(&self, id: QueueId, settings: &QueueSettings) -> u64 {
@@ -121,10 +130,8 @@ impl Table {
             && let Ok(exchange) = Exchange::declared(number, declare)
             && let Some(Retention::Recent(_)) = exchange.matcher.retention()
         {
-            let (held_mib, needed_mib) = (
-                RECENT_BYTES_MAX >> 20,
-                (RECENT_BYTES_MAX >> 20) * 10 / 9 + 1,
-            );
+            let (held_mib, needed_mib) =
+                (RECENT_BYTES_MAX >> 20, lowest_limit_mib(RECENT_BYTES_MAX));
             return Err(Refusal::precondition_failed(format!(
                 "the history of exchange '{name}' can hold {held_mib} MiB, which would keep vhost '{vhost}' blocked at its max-bytes of {limit}; raise that to {needed_mib} MiB, or use a stream with a max-length-bytes"
             )));
