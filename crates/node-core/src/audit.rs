@@ -10,16 +10,18 @@
 //! Changes also go to the operator log, except for the declarations and bindings that AMQP, MQTT and
 //! STOMP clients make as part of their normal work.
 
+use crate::auth::principal::Principal;
 use crate::spans;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
-use warren_model::change::{Cause, Origin};
+use warren_model::change::{Origin, Via};
 use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, CommandOutcome, Definition, NodeId};
+use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId};
 use warren_routing::{Table, changed_arguments, user_limit_name, vhost_limit_name};
 
 /// The tracing target of audit records.
@@ -44,6 +46,8 @@ pub struct Actor {
     /// The protocol: `amqp`, `mqtt`, `stomp`, `stream`, `http`, or `local` for the node's local socket,
     /// in which case `user` is the operating system user.
     pub via: &'static str,
+    /// The [`Principal::owning_backend`], by which the routing history finds a user's own changes.
+    pub backend: Option<Cow<'static, str>>,
 }
 
 impl Actor {
@@ -56,29 +60,46 @@ impl Actor {
                 _ => peer.to_string(),
             },
             via,
+            backend: None,
+        }
+    }
+
+    /// Returns the actor of a client that has logged in.
+    pub fn of_principal(user: &Principal, peer: SocketAddr, via: &'static str) -> Self {
+        Self {
+            backend: user.owning_backend().map(Cow::Borrowed),
+            ..Self::of_client(user.name(), peer, via)
         }
     }
 
     /// Returns the `peer` of a request to a queue's leader. Those requests have no field for the
-    /// protocol, so it precedes the address.
-    pub fn forwarded_peer(&self) -> String {
+    /// [`Via`], so it precedes the address.
+    pub fn forwarded_peer(&self, level: FeatureLevel) -> String {
         match FORWARDED_VIAS.contains(&self.via) {
-            true => format!("{} {}", self.via, self.peer),
+            true => format!("{} {}", self.via_text(level), self.peer),
             false => self.peer.clone(),
         }
     }
 
     /// Reverses [`Self::forwarded_peer`]. `default_via` applies if `peer` names no protocol.
     pub fn from_forwarded(user: &str, peer: &str, default_via: &'static str) -> Self {
-        let named = FORWARDED_VIAS
-            .into_iter()
-            .find_map(|via| Some((via, peer.strip_prefix(via)?.strip_prefix(' ')?)));
-        let (via, peer) = named.unwrap_or((default_via, peer));
+        let named = peer.split_once(' ').and_then(|(via, peer)| {
+            let Via { protocol, backend } = Via::parse(via);
+            let via = FORWARDED_VIAS.into_iter().find(|via| *via == protocol)?;
+            Some((via, backend, peer))
+        });
+        let (via, backend, peer) = named.unwrap_or((default_via, None, peer));
         Self {
             user: user.to_owned(),
             peer: peer.to_owned(),
             via,
+            backend: backend.map(|name| name.to_owned().into()),
         }
+    }
+
+    fn via_text(&self, level: FeatureLevel) -> String {
+        let (protocol, backend) = (self.via, self.backend.as_deref());
+        Via { protocol, backend }.to_text(level)
     }
 
     /// Whether the protocol's clients declare and bind as part of their normal work.
@@ -87,12 +108,12 @@ impl Actor {
     }
 
     /// Returns the origin that the routing history records for this user's changes.
-    pub(crate) fn into_origin(self, cause: Option<Cause>) -> Origin {
+    pub(crate) fn into_origin(self, level: FeatureLevel) -> Origin {
         Origin {
+            via: self.via_text(level),
             user: self.user,
             peer: self.peer,
-            via: self.via.to_owned(),
-            cause,
+            cause: None,
         }
     }
 }
@@ -116,19 +137,19 @@ pub(crate) fn is_enabled() -> bool {
 
 /// Records a refused login.
 pub fn login_refused(actor: &Actor, reason: &str) {
-    let Actor { user, peer, via } = actor;
+    let (user, peer, via) = (&actor.user, &actor.peer, actor.via);
     tracing::info!(target: TARGET, event = "login", user, peer, via, outcome = "refused", reason);
 }
 
 /// Records that a client has logged in and opened a virtual host.
 pub fn connected(actor: &Actor, vhost: &str, client: &str) {
-    let Actor { user, peer, via } = actor;
+    let (user, peer, via) = (&actor.user, &actor.peer, actor.via);
     tracing::info!(target: TARGET, event = "connect", user, peer, via, vhost, client, outcome = "ok");
 }
 
 /// Records the end of a client connection.
 pub fn disconnected(actor: &Actor, vhost: &str, reason: &str) {
-    let Actor { user, peer, via } = actor;
+    let (user, peer, via) = (&actor.user, &actor.peer, actor.via);
     tracing::info!(target: TARGET, event = "disconnect", user, peer, via, vhost, reason);
 }
 
@@ -145,7 +166,7 @@ pub fn member_refused(name: &str, peer: &str, reason: &str) {
 
 /// Records that a publisher's messages skip a queue on which it lacks write permission.
 pub(crate) fn queue_write_denied(actor: &Actor, vhost: &str, exchange: &str, queue: &str) {
-    let Actor { user, peer, via } = actor;
+    let (user, peer, via) = (&actor.user, &actor.peer, actor.via);
     tracing::info!(
         target: TARGET, event = "publish", user, peer, via, vhost, object = queue, detail = format!("exchange {exchange}"),
         outcome = "left out", reason = "the publisher has no write permission on the queue",
@@ -233,7 +254,7 @@ fn record_change(
     detail: &str,
     (outcome, reason): (&str, &str),
 ) {
-    let Actor { user, peer, via } = actor;
+    let (user, peer, via) = (&actor.user, &actor.peer, actor.via);
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome, reason);
     // A deletion can destroy messages, so it is logged whoever requests it. A refusal in these
     // protocols is already logged as an error of the operation or the connection.
@@ -667,11 +688,19 @@ mod tests {
 
     #[test]
     fn forwarded_peer_names_protocol() {
-        let actor = Actor::of_client("u", ([10, 0, 0, 1], 5).into(), "mqtt");
-        assert_eq!(actor.forwarded_peer(), "mqtt 10.0.0.1:5");
-        for (peer, via) in [("10.0.0.1:5", "amqp"), ("mqtt 10.0.0.1:5", "mqtt")] {
+        let user = Principal::internal("u");
+        let actor = Actor::of_principal(&user, ([10, 0, 0, 1], 5).into(), "mqtt");
+        let [old, new] = [FeatureLevel::OLDEST_SERVED, FeatureLevel::CHANGE_OWNERS]
+            .map(|level| actor.forwarded_peer(level));
+        assert_eq!(old, "mqtt 10.0.0.1:5");
+        for (peer, via, backend) in [
+            ("10.0.0.1:5", "amqp", None),
+            (&old, "mqtt", None),
+            (&new, "mqtt", Some("internal")),
+        ] {
             let received = Actor::from_forwarded("u", peer, "amqp");
             assert_eq!((received.peer.as_str(), received.via), ("10.0.0.1:5", via));
+            assert_eq!(received.backend.as_deref(), backend);
         }
     }
 

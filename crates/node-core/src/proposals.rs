@@ -35,7 +35,8 @@ impl Proposer {
         let actor = actor();
         let tracking = self.track(&actor, &command);
         let metadata = self.cluster.metadata();
-        let proposed = metadata.propose_as(&actor.into_origin(None), command, timeout);
+        let origin = actor.into_origin(self.cluster.level());
+        let proposed = metadata.propose_as(&origin, command, timeout);
         tracking.complete(proposed, timeout)
     }
 
@@ -50,7 +51,8 @@ impl Proposer {
         let trackings = Vec::from_iter(commands.iter().map(|command| self.track(&actor, command)));
         let metadata = self.cluster.metadata();
         let extensible = ProposalTimeout::extensible(timeout);
-        let each = metadata.propose_each_as(&actor.into_origin(None), commands, extensible);
+        let origin = actor.into_origin(self.cluster.level());
+        let each = metadata.propose_each_as(&origin, commands, extensible);
         let pairs = trackings.into_iter().zip(each);
         pairs
             .map(|(tracking, proposed)| tracking.complete(proposed, timeout))

@@ -189,6 +189,7 @@ impl Host for LinkHost {
             user: LINK_USER.into(),
             peer: self.connections.cluster.local.config.name.clone(),
             via: "link",
+            backend: None,
         };
         let command = Command::ChangeLink(change.into());
         let proposed = self

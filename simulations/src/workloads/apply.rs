@@ -204,7 +204,12 @@ impl Round {
         node.metadata().barrier(TIMEOUT).await.ok()?;
         match node
             .admin()
-            .undo(applied.id?, &Actor::default(), |_| async {})
+            .undo(
+                applied.id?,
+                &Actor::default(),
+                |plan| async { Ok(plan) },
+                |_| async {},
+            )
             .await
         {
             Ok(()) => Some(self.check_topology(&node, OLD).map(|()| applied)),

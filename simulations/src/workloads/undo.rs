@@ -144,7 +144,15 @@ impl Round {
         let metadata = node.metadata();
         metadata.barrier(TIMEOUT).await.ok()?;
         (metadata.table().read().cluster()? == cluster).then_some(())?;
-        let undone = node.admin().undo(id, &Actor::default(), |_| async {}).await;
+        let undone = node
+            .admin()
+            .undo(
+                id,
+                &Actor::default(),
+                |plan| async { Ok(plan) },
+                |_| async {},
+            )
+            .await;
         let table = metadata.table().read();
         (table.cluster()? == cluster).then_some(())?;
         match undone {

@@ -285,8 +285,8 @@ def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
         tenant.amqp().channel().queue_bind("q", "amq.fanout", "")
     tenant.admin.queue_bind("q", "amq.fanout", "")
     api, own = node.api(tenant.name, tenant.name), {"source": "amq.topic", "destination": "amq.fanout", "destination_type": "exchange", "routing_key": "news.#"}
-    for path in ("definitions", tenant.name), ("routing", "history", "1", "undo"), ("restores", "1", "begin"):
-        with pytest.raises(ApiError, match="HTTP 401"):
+    for status, *path in (401, "definitions", tenant.name), (404, "routing", "history", "1", "undo"), (401, "restores", "1", "begin"):
+        with pytest.raises(ApiError, match=f"HTTP {status}"):
             api.post(*path, body={"bindings": [own]})
     with pytest.raises(ChannelClosed, match="topic 'news.#'"):
         tenant.amqp().channel().exchange_bind("amq.fanout", "amq.topic", "news.#")

@@ -282,7 +282,7 @@ impl HttpLogin {
             true => VIA_LOCAL,
             false => VIA_HTTP,
         };
-        Actor::of_client(self.principal.name(), self.peer, via)
+        Actor::of_principal(&self.principal, self.peer, via)
     }
 }
 

@@ -30,6 +30,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
         get stream/connections, get stream/publishers, get stream/consumers,
         get streams, get stream/super-streams, get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
+        get routing/history, post routing/history/{id}/undo,
         get routing/digest, get routing/explain, get routing/observation, get doctor, get cluster/verdict, get history, get session, post session, delete session",
     ),
     // Users who may see cluster-wide status and other users' activity.
@@ -77,7 +78,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
         get streams/{vhost}, get streams/{vhost}/{queue}, get stream/{vhost}/{queue}/tracking, get stream/super-streams/{vhost},
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
-        post definitions/{vhost}/plan, post definitions/{vhost}/apply,
+        get definitions/{vhost}, post definitions/{vhost}/plan, post definitions/{vhost}/apply,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
         get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get binding-summary/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
@@ -113,7 +114,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
     // Reads that only administrators may perform.
     (
         ["--", "--", "--", "++"],
-        "get log, get all-configuration, get definitions, get definitions/{vhost}, get vhosts/{vhost}/permissions,
+        "get log, get all-configuration, get definitions, get vhosts/{vhost}/permissions,
         get vhosts/{vhost}/topic-permissions, get users, get users/without-permissions, get users/{user}, get users/{user}/permissions,
         get users/{user}/topic-permissions, get permissions, get permissions/{vhost}/{user}, get topic-permissions,
         get topic-permissions/{vhost}/{user}, get user-limits",
@@ -135,7 +136,6 @@ const RIGHTS: [([&str; 4], &str); 12] = [
         post operator-policies/{vhost}/{name}/preview, get operator-policies/{vhost}/{name}/deletion-preview, put vhost-limits/{vhost}/{name},
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
         put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard}, delete ring/shards/{shard},
-        get routing/history, post routing/history/{id}/undo,
         get ring/shards/{shard}/recovery, post ring/shards/{shard}/recovery,
         post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}, post cluster/stop-turn, delete cluster/stop-turn",
     ),

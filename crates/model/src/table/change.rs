@@ -14,10 +14,52 @@ pub struct Origin {
     pub user: String,
     /// The client's address.
     pub peer: String,
-    /// The protocol, as in the audit log. Empty for the broker itself.
+    /// The text of a [`Via`]. Empty for the broker itself.
     pub via: String,
     /// The cause of a deletion, if the command does not imply it.
     pub cause: Option<Cause>,
+}
+
+/// How a user reached the broker. Its text is the protocol, and `+` with the backend if there is one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Via<'a> {
+    /// The protocol, as in the audit log.
+    pub protocol: &'a str,
+    /// The login backend that has the user, which distinguishes users of the same name. It is unknown
+    /// for actors without a login, and below [`FeatureLevel::CHANGE_OWNERS`].
+    pub backend: Option<&'a str>,
+}
+
+impl<'a> Via<'a> {
+    /// The backend of the users in the routing table.
+    pub const INTERNAL: &'static str = "internal";
+
+    /// Splits the text into its parts.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Self {
+        let (protocol, backend) = text.split_once('+').unzip();
+        Self {
+            protocol: protocol.unwrap_or(text),
+            backend,
+        }
+    }
+
+    /// Returns whether the user is known not to be the routing table's user of that name.
+    #[must_use]
+    pub fn is_external(self) -> bool {
+        self.backend.is_some_and(|name| name != Self::INTERNAL)
+    }
+
+    /// Returns the text that the nodes of a cluster at `level` understand.
+    #[must_use]
+    pub fn to_text(self, level: FeatureLevel) -> String {
+        match self.backend {
+            Some(backend) if level >= FeatureLevel::CHANGE_OWNERS => {
+                [self.protocol, backend].join("+")
+            }
+            Some(_) | None => self.protocol.to_owned(),
+        }
+    }
 }
 
 impl From<Cause> for Origin {

@@ -164,11 +164,12 @@ impl Host for SessionHost {
                 if_unused,
                 if_empty,
             } => {
+                let level = self.handles.cluster.level();
                 let kind = QueueRequestKind::Delete {
                     if_unused,
                     if_empty,
                     user: self.identity.user().to_owned(),
-                    peer: self.identity.actor().forwarded_peer(),
+                    peer: self.identity.actor().forwarded_peer(level),
                 };
                 let on_response = ResponseAction::Delete { name, messages: 0 };
                 self.start_request(channel, id, queue, kind, on_response);

@@ -19,12 +19,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_auth::{Grants, Identity, Scopes};
 use warren_links::End;
+use warren_model::change::Via;
 use warren_routing::Table;
 
 /// The backend name of [`Principal::local_operator`].
 const LOCAL_BACKEND: &str = "local";
 /// The backend name of [`Principal::internal`].
-const INTERNAL_BACKEND: &str = "internal";
+const INTERNAL_BACKEND: &str = Via::INTERNAL;
 
 /// An authenticated user with tags and permissions. Clones are cheap and share their caches.
 #[derive(Clone, Debug)]
@@ -211,6 +212,15 @@ impl Principal {
     /// Returns the name of the backend that authenticated the user.
     pub fn backend(&self) -> &'static str {
         self.backend
+    }
+
+    /// Returns the backend in which the name identifies this user, unless there was no login. A user
+    /// who has the permissions of an internal user is that user.
+    pub fn owning_backend(&self) -> Option<&'static str> {
+        match self.is_internal() {
+            true => Some(INTERNAL_BACKEND),
+            false => (!self.is_preauthenticated()).then_some(self.backend),
+        }
     }
 
     /// Returns whether the tags and permissions are those of a user in the routing table.

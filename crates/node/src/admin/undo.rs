@@ -60,32 +60,37 @@ impl UndoReport for () {
 }
 
 impl Admin {
-    /// Reverses change `id` atomically. `describe` gets each plan before it is proposed, and its results
-    /// for the applied ones are returned.
+    /// Reverses change `id` atomically. Before a plan is proposed, `authorize` may refuse or amend it.
+    /// `describe` gets it next, and its results for the applied plans are returned.
     ///
     /// A queue that the undo skips may have a pending deletion, for example of a prune that has timed
     /// out. A second undo then restores it. The wait must not precede the first, which cancels a prune.
     ///
     /// # Errors
     /// Only after [`UndoError::Propose`], or if that second undo fails, can anything have changed.
-    pub async fn undo<F: Future<Output: UndoReport>>(
+    pub async fn undo<E, A, F>(
         &self,
         id: u64,
         actor: &Actor,
+        authorize: impl Fn(UndoPlan) -> A,
         describe: impl Fn(UndoPlan) -> F,
-    ) -> Result<F::Output, UndoError> {
-        let (mut description, skipped) = self.undo_once(id, actor, &describe).await?;
+    ) -> Result<F::Output, E>
+    where
+        E: From<UndoError>,
+        A: Future<Output = Result<UndoPlan, E>>,
+        F: Future<Output: UndoReport>,
+    {
+        let (mut description, skipped) = self.undo_once(id, actor, &authorize, &describe).await?;
         match self.survive_pending_deletions(&skipped).await {
             Ok(true) => {}
             Ok(false) => {
-                let (second, _) = self.undo_once(id, actor, &describe).await?;
+                let (second, _) = self.undo_once(id, actor, &authorize, &describe).await?;
                 description.merge(second);
             }
             // The undo has been applied, so the error must not say that nothing has changed.
             Err(_) => {
-                return Err(UndoError::Propose(ProposeError::TimedOut {
-                    waited: UNDO_TIMEOUT,
-                }));
+                let waited = UNDO_TIMEOUT;
+                return Err(UndoError::Propose(ProposeError::TimedOut { waited }).into());
             }
         }
         Ok(description)
@@ -107,12 +112,13 @@ impl Admin {
 
     /// Returns the description of the applied plan, and the existing queues that it has skipped without
     /// waiting for their deletions.
-    async fn undo_once<F: Future>(
+    async fn undo_once<E: From<UndoError>, A: Future<Output = Result<UndoPlan, E>>, F: Future>(
         &self,
         id: u64,
         actor: &Actor,
+        authorize: &impl Fn(UndoPlan) -> A,
         describe: &impl Fn(UndoPlan) -> F,
-    ) -> Result<(F::Output, Vec<Definition>), UndoError> {
+    ) -> Result<(F::Output, Vec<Definition>), E> {
         let proposer = self.proposer();
         let mut failure = UndoError::Unplaced;
         for _ in 0..ATTEMPTS_MAX {
@@ -125,6 +131,7 @@ impl Admin {
                     &error.to_string(),
                 );
             })?;
+            let plan = authorize(plan).await?;
             if plan.undo.records.is_empty() {
                 return Ok((describe(plan).await, Vec::new()));
             }
@@ -132,14 +139,14 @@ impl Admin {
             let result = (describe(plan).await, skipped);
             let proposed =
                 proposer.propose_for(&|| actor.clone(), Command::Undo(undo.into()), UNDO_TIMEOUT);
-            failure = match proposed.await?.outcome {
+            failure = match proposed.await.map_err(UndoError::from)?.outcome {
                 CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(result),
                 // The next plan may skip the object that has changed meanwhile.
                 CommandOutcome::Refused(refusal) => UndoError::Conflict(refusal.text),
                 CommandOutcome::Retry => UndoError::Unplaced,
             };
         }
-        Err(failure)
+        Err(failure.into())
     }
 
     /// Returns the plan that would reverse change `id` now.

@@ -1,6 +1,7 @@
 //! Selects changes and their objects by name, user and range.
 
 use super::format::{Change, ChangeSummary, ObjectChange};
+use super::owner::ChangeOwner;
 use crate::record::{Reader, kind};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -16,6 +17,8 @@ pub struct ChangeFilter {
     pub queue: Option<String>,
     /// Selects the changes that this user made.
     pub user: Option<String>,
+    /// Selects only the changes and objects that this user may see.
+    pub owner: Option<ChangeOwner>,
     /// The start of the range, inclusive.
     pub since: Option<RangeEnd>,
     /// The end of the range, inclusive.
@@ -48,7 +51,8 @@ impl RangeEnd {
 }
 
 impl ChangeFilter {
-    /// Returns the change with only its matching objects, or `None` if nothing matches.
+    /// Returns the change with only its matching objects, or `None` if nothing matches. The reader
+    /// applies [`Self::owner`], which depends on the newer changes.
     pub(super) fn select<'a>(&self, id: u64, mut change: Change<'a>) -> Option<Change<'a>> {
         if self
             .since
@@ -86,11 +90,12 @@ impl ChangeFilter {
     }
 
     /// A summary has no names of objects, so it matches unless it cannot include the wanted one.
-    fn may_match(&self, ChangeSummary { counts, vhosts }: &ChangeSummary) -> bool {
+    fn may_match(&self, summary: &ChangeSummary) -> bool {
+        let counts = &summary.counts;
         let has = |kind| counts.contains_key(&kind) || counts.contains_key(&kind::BINDING);
         self.vhost
             .as_ref()
-            .is_none_or(|vhost| vhosts.is_empty() || vhosts.contains(vhost))
+            .is_none_or(|vhost| summary.may_include(vhost))
             && (self.queue.is_none() || has(kind::QUEUE))
             && (self.exchange.is_none() || has(kind::EXCHANGE) || has(kind::TOPIC_PERMISSION))
     }

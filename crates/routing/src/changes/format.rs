@@ -43,7 +43,7 @@ pub struct ChangeHeader<'a> {
     pub user: &'a str,
     /// The client's address.
     pub peer: &'a str,
-    /// The protocol.
+    /// The text of a [`warren_model::change::Via`].
     pub via: &'a str,
     /// The kind of request, such as `queue.delete`.
     pub action: &'a str,
@@ -229,6 +229,11 @@ impl<'a> ObjectChange<'a> {
 }
 
 impl ChangeSummary {
+    /// Returns whether the change may have affected `vhost`.
+    pub(super) fn may_include(&self, vhost: &str) -> bool {
+        self.vhosts.is_empty() || self.vhosts.contains(vhost)
+    }
+
     fn append_to(&self, block: &mut Vec<u8>) {
         block.push(self.counts.len() as u8);
         for (kind, count) in &self.counts {

@@ -6,6 +6,7 @@ use super::ChangeError;
 use super::filter::{ChangeFilter, RangeEnd};
 use super::format::{Change, ObjectChange, split_block};
 use super::log::{Block, LogView};
+use super::owner::OwnerScan;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -212,7 +213,12 @@ impl<'a> ChangeReader<'a> {
     ) -> Result<bool, ChangeError> {
         let [first, last] = [filter.since, filter.until].map(|end| end?.id());
         let end = last.map_or(before, |last| before.min(last.saturating_add(1)));
-        let stopped = self.find_map(first.unwrap_or(0)..end, |id, change| {
+        let mut owner = filter.owner.clone().map(OwnerScan::new);
+        let scan_end = if owner.is_some() { u64::MAX } else { end };
+        let stopped = self.find_map(first.unwrap_or(0)..scan_end, |id, mut change| {
+            if let Some(owner) = &mut owner {
+                change = owner.select(change).filter(|_| id < end)?;
+            }
             visit(id, filter.select(id, change)?).break_value()
         })?;
         let oldest = self.view.retained.start;

@@ -17,7 +17,7 @@ use crate::table::Table;
 use crate::table::names::Symbol;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use warren_model::change::Origin;
+use warren_model::change::{Origin, Via};
 use warren_model::command::Binding;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::{Command, Definition, FeatureLevel};
@@ -123,6 +123,10 @@ impl Table {
         origin: &Origin,
         applied: &mut ApplyOutput,
     ) {
+        // An internal user or administrator may have the same name.
+        if Via::parse(&origin.via).is_external() {
+            return;
+        }
         if let Command::Unbind(binding) = command {
             self.lift_exposures(binding, origin, applied);
         } else if let Command::Apply(change) = command {

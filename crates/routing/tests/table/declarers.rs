@@ -78,6 +78,16 @@ fn update_judges_each_declaration_once_and_reports_new_routes() {
 }
 
 #[test]
+fn external_user_is_not_taken_for_the_internal_user_of_that_name() {
+    let mut world = world_at(FeatureLevel::CHANGE_OWNERS);
+    let bind = |key| Command::Bind(binding("x", key, "q"));
+    world.run_via("ann", "amqp+internal", bind("a"));
+    world.run_via("ann", "amqp+ldap", bind("b"));
+    world.run_via("root", "amqp+ldap", bind("a"));
+    assert_eq!(keys(&world, "ann"), ["a"]);
+}
+
+#[test]
 fn walk_of_too_many_routes_reaches_everything() {
     let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
     world.queue("other");

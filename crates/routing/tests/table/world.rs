@@ -149,8 +149,12 @@ impl TableFixture {
     }
 
     pub fn run_as(&mut self, user: &str, command: Command) -> CommandOutcome {
+        self.run_via(user, "", command)
+    }
+
+    pub fn run_via(&mut self, user: &str, via: &str, command: Command) -> CommandOutcome {
         let (mut applied, mut by) = (ApplyOutput::default(), Attribution::default());
-        by.origin.user = user.into();
+        (by.origin.user, by.origin.via) = (user.into(), via.into());
         let index = self.table.index() + 1;
         let outcome = self
             .table

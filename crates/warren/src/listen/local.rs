@@ -158,6 +158,7 @@ async fn recover_administrator(node: &Node, uid: u32, name: &str, password: &str
         user: format!("uid {uid}"),
         peer: String::new(),
         via: "local",
+        backend: None,
     };
     match node
         .access()

@@ -5,6 +5,9 @@
 //! omitted. Exchanges, queues and bindings can be numerous, so they are streamed. The routing table
 //! is read in chunks and may change during the export. A binding is therefore exported only if each
 //! of its endpoints was exported or is built in.
+//!
+//! Users who are not administrators get only the topology, which they can also list. Parameters hold
+//! the passwords of links, and the author of a policy may include another user's address and scopes.
 
 use super::authors::with_author;
 use super::previous;
@@ -13,6 +16,7 @@ use crate::api::topology::bindings::{collect_bindings, put_destination};
 use crate::api::topology::{globals, parameters, policies, vhosts};
 use crate::api::users;
 use crate::api::users::{permissions, topic_permissions};
+use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::CHUNK_SIZE;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
@@ -20,6 +24,7 @@ use crate::server::listing::{
     ChunkSender, ClientDisconnected, FieldSink, JsonWriter, RowSource, run_blocking,
     streamed_response,
 };
+use axum::Extension;
 use axum::extract::State;
 use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderMap, HeaderValue};
@@ -32,6 +37,15 @@ use warren_model::command::Destination;
 use warren_node::{COMPATIBLE_VERSION, Node};
 use warren_routing::{BindingCopy, BindingFilter, Table};
 
+/// The definitions that an export covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Cluster,
+    Vhost,
+    /// The exchanges, queues, bindings and policies of a virtual host.
+    Topology,
+}
+
 /// Exports the definitions of the whole cluster.
 pub(crate) async fn export_cluster(
     State(node): NodeState,
@@ -39,13 +53,16 @@ pub(crate) async fn export_cluster(
 ) -> Result<(HeaderMap, Response), Error> {
     let headers = download_headers(&parameters)?;
     let (document, vhosts) = cluster_document(&node.metadata().table().read());
-    Ok((headers, stream_export(node, document, vhosts, true)))
+    Ok((
+        headers,
+        stream_export(node, document, vhosts, Extent::Cluster),
+    ))
 }
 
 /// Exports all definitions in a routing table that no node is using, as the JSON text of a backup.
 pub fn export_definitions(table: &Table) -> Vec<u8> {
     let (document, vhosts) = cluster_document(table);
-    let mut export = Export::begin(|| table, document, &vhosts, true, with_progress);
+    let mut export = Export::begin(|| table, document, &vhosts, Extent::Cluster, with_progress);
     export.includes_previous_arguments = true;
     let mut vhosts: Vec<_> = vhosts.into_iter().map(ExportedVhost::new).collect();
     export.text.write_raw(",\"exchanges\":[");
@@ -102,12 +119,17 @@ fn download_headers(parameters: &QueryParams) -> Result<HeaderMap, Error> {
 /// Exports the definitions of one virtual host, without its name.
 pub(crate) async fn export_vhost(
     State(node): NodeState,
+    Extension(caller): Extension<Access>,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
 ) -> Result<(HeaderMap, Response), Error> {
     let headers = download_headers(&parameters)?;
     permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
-    Ok((headers, stream_export(node, json!({}), vec![vhost], false)))
+    let extent = match caller.is_administrator() {
+        true => Extent::Vhost,
+        false => Extent::Topology,
+    };
+    Ok((headers, stream_export(node, json!({}), vec![vhost], extent)))
 }
 
 /// Returns whether `exchange` names a built-in exchange.
@@ -120,13 +142,13 @@ fn stream_export(
     node: Arc<Node>,
     document: Value,
     vhosts: Vec<String>,
-    includes_vhost: bool,
+    extent: Extent,
 ) -> Response {
     let export = Export::begin(
         || node.metadata().table().read(),
         document,
         &vhosts,
-        includes_vhost,
+        extent,
         |_, row| row,
     );
     let vhosts = vhosts.into_iter().map(ExportedVhost::new).collect();
@@ -179,9 +201,10 @@ impl Export {
         read_table: impl Fn() -> T,
         mut document: Value,
         vhosts: &[String],
-        includes_vhost: bool,
+        extent: Extent,
         extend_parameter: fn(&Table, Value) -> Value,
     ) -> Self {
+        let includes_vhost = extent == Extent::Cluster;
         document["rabbit_version"] = COMPATIBLE_VERSION.into();
         document["rabbitmq_version"] = COMPATIBLE_VERSION.into();
         document["product_name"] = "Warren".into();
@@ -195,11 +218,15 @@ impl Export {
         let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
         for vhost in vhosts {
             let table = read_table();
+            let policies = table.policies(vhost, false).map(policies::policy_json);
+            if extent == Extent::Topology {
+                all_policies.extend(policies.map(strip_vhost));
+                continue;
+            }
             let export_row = |row| strip_vhost(with_author(&table, vhost, row));
             let parameters = parameters::parameter_rows(&table, vhost).into_iter();
             let parameters = parameters.map(|row| extend_parameter(&table, row));
             all_parameters.extend(parameters.map(export_row));
-            let policies = table.policies(vhost, false).map(policies::policy_json);
             all_policies.extend(policies.map(export_row));
         }
         document["parameters"] = all_parameters.into();

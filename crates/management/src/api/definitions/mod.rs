@@ -1,6 +1,7 @@
 //! Export and import of definitions in RabbitMQ's format: one JSON object with a list for each kind
 //! of object.
 
+pub(crate) mod authorize;
 mod authors;
 pub(crate) mod export;
 pub(crate) mod import;

@@ -52,8 +52,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .body(schemas::definitions)
             .query(IMPORT_OPTIONS)
             .budget(Budget::Definitions),
-        get("/api/definitions/{vhost}", export::export_vhost, Administrator, Linearizable)
-            .describe("Export the definitions of a virtual host", One(schemas::exported_definitions))
+        get("/api/definitions/{vhost}", export::export_vhost, Vhost, Linearizable)
+            .describe("Export the definitions of a virtual host; only administrators get its parameters", One(schemas::exported_definitions))
             .query([DOWNLOAD])
             .budget(Budget::Definitions),
         post("/api/definitions/{vhost}", import::post, Administrator, Linearizable)

@@ -227,6 +227,7 @@ fn startup_actor(node: &Node) -> Actor {
         user: "definitions.file".into(),
         peer: node.name().into(),
         via: "startup",
+        backend: None,
     }
 }
 

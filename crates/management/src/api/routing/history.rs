@@ -1,20 +1,23 @@
-//! `GET /api/routing/history`: who changed which definition, and when.
+//! `GET /api/routing/history`: who changed which definition, and when. Users who are not
+//! administrators see only their own changes.
 
+use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::extract::{NodeState, QueryParams};
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use warren_api_types::changes::{
     ChangedObject, RoutingChange, RoutingChangeSummary, RoutingHistory, RoutingNetChange,
 };
-use warren_model::change::Cause;
+use warren_model::change::{Cause, Via};
 use warren_model::units::Quantity;
+use warren_node::Node;
 use warren_routing::changes::{
-    Change, ChangeError, ChangeFilter, ChangeReader, ObjectChange, ObjectPage, Paging, RangeEnd,
-    kind_name,
+    Change, ChangeError, ChangeFilter, ChangeOwner, ChangeReader, ObjectChange, ObjectPage, Paging,
+    RangeEnd, kind_name,
 };
 
 const LIMIT_DEFAULT: usize = 100;
@@ -23,9 +26,10 @@ const LIMIT_MAX: usize = 1000;
 /// Returns a page of the matching changes, or their net difference.
 pub(crate) async fn history(
     State(node): NodeState,
+    Extension(caller): Extension<Access>,
     parameters: QueryParams,
 ) -> Result<Json<RoutingHistory>, Error> {
-    let (filter, paging) = (
+    let (mut filter, paging) = (
         parse_filter(&parameters, node.now_ms())?,
         parse_paging(&parameters)?,
     );
@@ -40,6 +44,7 @@ pub(crate) async fn history(
             "limit and before do not apply to a diff; use since and until",
         ));
     }
+    filter.owner = owner_of(&node, &caller, filter.vhost.as_deref()).await?;
     let response = node.metadata().read_changes(move |reader| {
         let found = match is_diff {
             true => difference(reader, &filter, paging.offset)?,
@@ -52,6 +57,38 @@ pub(crate) async fn history(
         })
     });
     Ok(Json(response.await?))
+}
+
+/// Returns the caller's view of the history, or `None` for an administrator, who sees all of it.
+/// With `only`, an authorization backend is not asked about the other virtual hosts.
+pub(super) async fn owner_of(
+    node: &Node,
+    caller: &Access,
+    only: Option<&str>,
+) -> Result<Option<ChangeOwner>, Error> {
+    let backend = caller.principal.owning_backend();
+    let Some(backend) = backend.filter(|_| !caller.is_administrator()) else {
+        return caller.require_administrator().map(|()| None);
+    };
+    let accessible = || {
+        let table = node.metadata().table().read();
+        let is_wanted = |vhost: &&str| {
+            only.is_none_or(|only| only == *vhost) && caller.can_access_vhost(&table, vhost)
+        };
+        table
+            .vhosts()
+            .filter(is_wanted)
+            .map(str::to_owned)
+            .collect()
+    };
+    let vhosts = caller.principal.decide(accessible).await;
+    caller.require_backend()?;
+    Ok(Some(ChangeOwner {
+        user: caller.name.clone(),
+        backend,
+        vhosts,
+        lists_parameters: caller.require_policymaker().is_ok(),
+    }))
 }
 
 impl From<ChangeError> for Error {
@@ -80,6 +117,7 @@ fn parse_filter(parameters: &QueryParams, now_ms: u64) -> Result<ChangeFilter, E
         exchange: text("exchange"),
         queue: text("queue"),
         user: text("user"),
+        owner: None,
         since: range_end("since")?,
         until: range_end("until")?,
     })
@@ -154,7 +192,7 @@ fn describe_change(id: u64, change: &Change<'_>, page: ObjectPage<'_>) -> Routin
         time: crate::json::time::format_ms(header.time_ms),
         user: optional(header.user),
         peer: optional(header.peer),
-        via: optional(header.via).unwrap_or_else(|| "broker".to_owned()),
+        via: optional(Via::parse(header.via).protocol).unwrap_or_else(|| "broker".to_owned()),
         action: header.action.to_owned(),
         cause: optional(header.cause),
         undoes: header.undoes,

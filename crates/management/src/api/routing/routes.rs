@@ -1,7 +1,7 @@
 //! The routes that examine the routing table and its history.
 
 use super::{diff, explain, history, undo};
-use crate::auth::rights::AccessRule::{Administrator, Monitor, User};
+use crate::auth::rights::AccessRule::{Monitor, User};
 use crate::route::Consistency::{Linearizable, Local};
 use crate::route::ResponseKind::One;
 use crate::route::query::Query;
@@ -28,8 +28,8 @@ pub(crate) fn routes() -> Vec<Route> {
                 Query::new("header", || array(text()), "Message header as NAME=VALUE; repeatable"),
                 Query::text("user", "Apply this user's permissions and list the queues they exclude"),
             ]),
-        get("/api/routing/history", history::history, Administrator, Linearizable)
-            .describe("List the changes of the routing table, newest first", One(typed::<RoutingHistory>))
+        get("/api/routing/history", history::history, User, Linearizable)
+            .describe("List the changes of the routing table, newest first; only administrators see those of other users", One(typed::<RoutingHistory>))
             .query([
                 Query::text("vhost", "Only this virtual host, which need not exist any more"),
                 Query::text("exchange", "Only this exchange and its bindings"),
@@ -42,8 +42,8 @@ pub(crate) fn routes() -> Vec<Route> {
                 Query::new("before", count, "The next_before of the previous page"),
                 Query::new("offset", count, "Number of objects to skip in each change, or in the difference"),
             ]),
-        post("/api/routing/history/{id}/undo", undo::undo, Administrator, Linearizable)
-            .describe("Reverse a change atomically; a conflict returns 409", One(typed::<RoutingUndo>))
+        post("/api/routing/history/{id}/undo", undo::undo, User, Linearizable)
+            .describe("Reverse a change atomically; only administrators can reverse those of other users; a conflict returns 409", One(typed::<RoutingUndo>))
             .query([Query::flag("dry_run", "Only check for conflicts and list the effects")])
             .budget(Budget::Definitions),
     ]

@@ -1,41 +1,86 @@
 //! `POST /api/routing/history/{id}/undo`: reverses a change, or shows what that would do.
+//!
+//! A user who is not an administrator can reverse their own changes, with the permissions that an
+//! apply of the same objects would need.
 
-use super::history::describe_object;
+use super::history::{describe_object, owner_of};
+use crate::api::definitions::authorize::authorize;
 use crate::api::preview::{ChangeSet, preview};
-use crate::auth::access;
+use crate::auth::access::{self, Access};
 use crate::error::Error;
+use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use futures::FutureExt as _;
 use warren_api_types::changes::{ChangedObject, RoutingUndo};
 use warren_node::{Node, UndoError, UndoReport};
-use warren_routing::changes::{ObjectPage, SkipReason, UndoPlan};
+use warren_routing::changes::{ChangeOwner, ObjectPage, Ownership, SkipReason, UndoPlan};
 
 pub(crate) async fn undo(
     State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    Extension(caller): Extension<Access>,
     PathParams(id): PathParams<String>,
     parameters: QueryParams,
 ) -> Result<Json<RoutingUndo>, Error> {
     let id: u64 = id
         .parse()
         .map_err(|_| Error::not_found(format!("no change '{id}' in the routing history")))?;
-    if parameters.flag("dry_run")? {
-        return Ok(Json(
-            describe(&node, node.admin().plan_undo(id).await?).await,
-        ));
+    let is_dry_run = parameters.flag("dry_run")?;
+    // An administrator who repairs an accident does not wait for the plans of tenants.
+    let _permit = match owner_of(&node, &caller, None).await? {
+        Some(owner) => {
+            require_ownership(&node, id, owner).await?;
+            Some(bounds.acquire_plan_permit().await?)
+        }
+        None => None,
+    };
+    let authorize = |plan| authorize_plan(&node, &caller, plan);
+    if is_dry_run {
+        let plan = authorize(node.admin().plan_undo(id).await?).await?;
+        return Ok(Json(describe(&node, plan).await));
     }
     let describe = |plan| describe(&node, plan).map(Report);
     let Report(mut response) = node
         .admin()
-        .undo(id, &access::current_actor(), describe)
+        .undo(id, &access::current_actor(), authorize, describe)
         .await?;
     if !response.objects.is_empty() {
         let context = |error| Error::from(error).with_context("the change was undone");
         response.id = node.admin().undone_by(id).await.map_err(context)?;
     }
     Ok(Json(response))
+}
+
+/// Precedes the plan, whose conflicts name objects. Another user's change seems not to exist.
+async fn require_ownership(node: &Node, id: u64, owner: ChangeOwner) -> Result<(), Error> {
+    let found = node.metadata().read_changes(move |history| {
+        let ownership = history.ownership(id, owner)?;
+        Ok(ownership.ok_or_else(|| UndoError::missing(id, &history.retained())))
+    });
+    match found.await?? {
+        Ownership::Whole => Ok(()),
+        Ownership::Partial => Err(Error::not_authorised(format!(
+            "change {id} includes objects that you may not access; ask an administrator to undo it"
+        ))),
+        Ownership::Foreign => Err(UndoError::Unknown(id).into()),
+    }
+}
+
+async fn authorize_plan(
+    node: &Node,
+    caller: &Access,
+    mut plan: UndoPlan,
+) -> Result<UndoPlan, Error> {
+    if !caller.is_administrator() {
+        let (put, remove) = (&plan.restored(), &plan.removed());
+        let authors = authorize(node, caller, ChangeSet { put, remove }, &[]).await?;
+        // A federation policy must not regain the rights of an earlier author.
+        plan.replace_authors(authors);
+    }
+    Ok(plan)
 }
 
 async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {

@@ -208,6 +208,7 @@ fn advance(
         user: principal.name().to_owned(),
         peer: String::new(),
         via: ClientProtocol::Mqtt.audit_name(),
+        backend: None,
     };
     let user = PublishingUser {
         principal: &principal,

@@ -236,7 +236,7 @@ impl Admin {
             self.check_unbound(queue.id)?;
             let request = QueueRequestKind::Prune {
                 user: actor.user.clone(),
-                peer: actor.forwarded_peer(),
+                peer: actor.forwarded_peer(self.cluster.level()),
             };
             let recoveries = recoveries_of(&self.publish, queue);
             match request_once(&self.publish, queue, request, recoveries).await {

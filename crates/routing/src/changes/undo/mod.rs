@@ -13,9 +13,11 @@ pub use skips::{Departures, SkipReason};
 use super::format::{Change, ObjectChange};
 use crate::policy::queue_arguments::DEFAULT_TYPE;
 use crate::record::{self, QueueValue, Record, kind};
+use crate::vhost::authors::Authorship;
 use crate::vhost::details::with_type;
 use crate::{ApplyOutput, Table};
 use std::borrow::Cow;
+use warren_model::author::ImportedAuthor;
 use warren_model::change::{Undo, UndoRecord};
 use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
 use warren_model::topology::TopologyChange;
@@ -76,6 +78,30 @@ impl UndoPlan {
     /// Returns the objects that return or get their earlier value.
     pub fn restored(&self) -> Vec<Definition> {
         restored_definitions(&self.undo)
+    }
+
+    /// Makes the policies return with `authors` instead of their earlier ones.
+    pub fn replace_authors(&mut self, authors: Vec<ImportedAuthor>) {
+        let records = &mut self.undo.records;
+        records.retain(|record| record.key.first() != Some(&kind::AUTHOR));
+        for ImportedAuthor { key, author } in authors {
+            let policy_key = record::policy_key(&key.vhost, false, &key.name);
+            let policy = records.iter().find(|record| record.key == policy_key);
+            let Some(value) = policy.and_then(|policy| policy.restored.as_ref()) else {
+                continue;
+            };
+            let authorship = Authorship {
+                value_hash: blake3::hash(value).into(),
+                author,
+                is_deleted: false,
+            };
+            records.push(UndoRecord {
+                key: record::author_key(&key),
+                expected: None,
+                restored: Some(record::author_value(&authorship)),
+            });
+        }
+        records.sort_by(|a, b| a.key.cmp(&b.key));
     }
 
     /// Returns the queues that would return, but are skipped because they exist.

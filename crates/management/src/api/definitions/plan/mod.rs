@@ -5,13 +5,14 @@
 //!
 //! Once proposed, an apply continues even if the client disconnects.
 
-mod authorize;
 mod file;
 mod link_ends;
 mod missing_exchanges;
 mod report;
 
+use super::authorize::authorize;
 use super::import::IMPORT_TIMEOUT;
+use crate::api::preview::ChangeSet;
 use crate::api::traffic;
 use crate::auth::access::{self, Access};
 use crate::error::Error;
@@ -86,9 +87,11 @@ pub(crate) async fn apply(
     }
     let (allows_loss, actor) = (parameters.flag("allow_loss")?, access::current_actor());
     let mut planned = make_plan(&node, &bounds, &vhost, &parameters, body, Purpose::Apply).await?;
-    authorize::authorize(&node, &caller, &mut planned.change, &planned.authors)
+    let TopologyChange { put, remove, .. } = &mut planned.change;
+    let authors = authorize(&node, &caller, ChangeSet { put, remove }, &planned.authors)
         .await
         .map_err(|error| error.with_context(UNCHANGED))?;
+    put.extend(authors.into_iter().map(Box::new).map(Definition::Author));
     if let Some(reason) = find_objection(&planned.report, parameters.get("plan"), allows_loss) {
         audit::change_refused(&actor, TopologyChange::ACTION, &vhost, &vhost, &reason);
         return Err(conflict(&reason));

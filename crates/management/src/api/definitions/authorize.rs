@@ -1,28 +1,28 @@
-//! Requires of an apply the permissions of its parts. Unchanged objects need none.
+//! Requires of an apply or an undo the permissions of its parts. Unchanged objects need none.
 
 use crate::api::links::authorize::put_policy;
+use crate::api::preview::ChangeSet;
 use crate::auth::access::Access;
 use crate::error::Error;
 use std::collections::BTreeSet;
 use warren_model::author::{ImportedAuthor, policy_key};
 use warren_model::command::Policy;
-use warren_model::topology::TopologyChange;
 use warren_model::{Command, Definition};
 use warren_node::Node;
 
-/// Checks a change, and adds the authors of its federation policies. `named` has those of the file.
-pub(super) async fn authorize(
+/// Checks a change, and returns the authors of its federation policies. `named` has those of the file.
+pub(crate) async fn authorize(
     node: &Node,
     caller: &Access,
-    change: &mut TopologyChange,
+    change: ChangeSet<'_>,
     named: &[Definition],
-) -> Result<(), Error> {
-    check_removals(node, caller, &change.remove).await?;
+) -> Result<Vec<ImportedAuthor>, Error> {
+    check_removals(node, caller, change.remove).await?;
     let (mut authors, mut new_topics) = (Vec::new(), BTreeSet::new());
-    for definition in &change.put {
+    for definition in change.put {
         tokio::task::consume_budget().await;
         if let Definition::Policy(policy) = definition {
-            caller.require_policymaker()?;
+            require_tag_for(caller, policy)?;
             authors.extend(author_of(node, caller, policy, named).await?);
             // The limits on links are checked against the table, one policy at a time.
             if authors.len() > 1 && !caller.is_administrator() {
@@ -47,8 +47,14 @@ pub(super) async fn authorize(
             user.decide(check).await?;
         }
     }
-    change.put.append(&mut authors);
-    Ok(())
+    Ok(authors)
+}
+
+fn require_tag_for(caller: &Access, policy: &Policy) -> Result<(), Error> {
+    match policy.operator {
+        true => caller.require_administrator(),
+        false => caller.require_policymaker(),
+    }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "anything else is refused")]
@@ -61,7 +67,7 @@ async fn check_removals(node: &Node, caller: &Access, removed: &[Definition]) ->
         tokio::task::consume_budget().await;
         let command = match definition.clone() {
             Definition::Policy(policy) => {
-                caller.require_policymaker()?;
+                require_tag_for(caller, &policy)?;
                 let table = node.metadata().table().read();
                 node.access().check_no_forbidden_binding(
                     &table,
@@ -117,15 +123,17 @@ async fn author_of(
     caller: &Access,
     policy: &Policy,
     named: &[Definition],
-) -> Result<Option<Definition>, Error> {
+) -> Result<Option<ImportedAuthor>, Error> {
     let Command::Authored(authored) = put_policy(node, caller, policy.clone()).await? else {
         return Ok(None);
     };
     let (key, author) = (policy_key(&policy.vhost, &policy.name), authored.author);
-    let in_file = named
-        .iter()
-        .find(|named| matches!(named, Definition::Author(imported) if imported.key == key))
-        .filter(|_| caller.is_administrator());
-    let own = || Definition::Author(Box::new(ImportedAuthor { key, author }));
-    Ok(Some(in_file.cloned().unwrap_or_else(own)))
+    for definition in named.iter().filter(|_| caller.is_administrator()) {
+        if let Definition::Author(in_file) = definition
+            && in_file.key == key
+        {
+            return Ok(Some(ImportedAuthor::clone(in_file)));
+        }
+    }
+    Ok(Some(ImportedAuthor { key, author }))
 }
