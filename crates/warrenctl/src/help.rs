@@ -68,10 +68,12 @@ pub const SHARED_NAME_HELP: &str = "Name of the object";
 /// The meaning of NAME below each noun.
 const NAMES: &[(&str, &str)] = &[
     ("exchange", "Exchange name"),
+    ("federation", "Upstream name"),
     ("message", "Queue name"),
     ("operator-policy", "Operator policy name"),
     ("policy", "Policy name"),
     ("queue", "Queue name"),
+    ("shovel", "Shovel name"),
     ("stream", "Stream name"),
     ("super-stream", "Super stream name"),
 ];

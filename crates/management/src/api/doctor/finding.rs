@@ -49,6 +49,7 @@ pub(super) enum Check {
     MessagesQuarantined,
     DiskSpaceLow,
     FileLimitLow,
+    LimitReached,
     ChannelLeak,
     ConsumerLeak,
     BackupStale,

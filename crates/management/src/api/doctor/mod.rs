@@ -24,6 +24,7 @@ mod finding;
 mod groups;
 mod identity;
 mod integrity;
+mod limits;
 mod links;
 mod losses;
 mod partial_failures;
@@ -114,6 +115,7 @@ pub(crate) async fn get(
     repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
     tenants::check(&node, &cluster, &vhosts, &mut findings);
+    limits::check(&node, &vhosts, &access, &mut findings);
     backlogs::check(&node, &cluster, &vhosts, &mut findings).await;
     clocks::check(&cluster, &mut findings);
     backups::check(&cluster, node.now_ms(), &mut findings);

@@ -15,7 +15,8 @@ use serde_json::Value;
 /// Arguments that identify a shovel or an upstream.
 #[derive(Debug, clap::Args)]
 pub struct Named {
-    /// Name of the shovel or upstream.
+    /// The name, whose help depends on the command.
+    #[arg(help = crate::help::SHARED_NAME_HELP)]
     pub name: String,
     /// Virtual host.
     #[arg(long, default_value = "/")]
