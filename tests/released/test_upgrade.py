@@ -110,6 +110,21 @@ def test_nodes_are_upgraded_one_after_the_other(tmp_path: Path) -> None:
         assert lost(stored, look(cluster, properties_without_counts)) == []
 
 
+def test_top_includes_the_nodes_of_the_previous_release(tmp_path: Path) -> None:
+    with nodes_of(tmp_path, FOLDER / NEWEST, binary=released_server()) as cluster:
+        restart(cluster, 1, cluster.binary)
+        with Connection(cluster.amqp(2), properties={"connection_name": "old"}) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.queue_declare("q", durable=False, exclusive=True)
+            assert channel.routed("", "q")
+            views = {by: cluster.api(1).request("GET", "top", query=f"by={by}")[1] for by in ("vhost", "user", "client", "queue", "shard")}
+    for view in views.values():
+        assert view["silent_nodes"] == [] and view["rows"][0]["publish_rate"] == view["total"]["publish_rate"] > 0, view
+    assert [views[by]["rows"][0]["name"] for by in ("vhost", "user", "client", "queue")] == ["/", "guest", "old", "q"]
+    assert views["queue"]["rows"][0]["leader"] == views["shard"]["rows"][0]["leader"] == "node2"
+
+
 @pytest.mark.timeout(600)
 def test_upgrade_as_in_the_manual(tmp_path: Path) -> None:
     """Runs the manual's commands for the upgrade and for both ways back, each with the warrenctl that is installed at the time."""
