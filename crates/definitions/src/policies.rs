@@ -4,6 +4,7 @@ use crate::names::parse_pattern;
 use crate::{Fields, Invalid, arguments};
 use serde_json::{Map, Value};
 use warren_model::command::{ApplyTo, Policy};
+use warren_model::delivery_rate::DeliveryRate;
 use warren_model::group_by::GroupBy;
 use warren_routing::QUEUE_VERSION;
 
@@ -50,6 +51,8 @@ enum ValueType {
     Age,
     /// The key of message groups.
     GroupBy,
+    /// A delivery rate.
+    Rate,
     /// One of the listed strings.
     OneOf(&'static [&'static str]),
 }
@@ -61,7 +64,7 @@ const fn at_least(min: i64) -> ValueType {
 
 /// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
 /// them.
-const KEYS: [(&str, ValueType, bool); 35] = [
+const KEYS: [(&str, ValueType, bool); 37] = [
     ("alternate-exchange", ValueType::Text, false),
     ("federation-upstream", ValueType::Text, false),
     ("federation-upstream-set", ValueType::Text, false),
@@ -128,6 +131,12 @@ const KEYS: [(&str, ValueType, bool); 35] = [
     ("x-cache-ttl", at_least(1), false),
     ("expiry", ValueType::OneOf(&["head", "exact"]), true),
     (GroupBy::POLICY_KEY, ValueType::GroupBy, false),
+    (DeliveryRate::POLICY_KEY, ValueType::Rate, false),
+    (
+        DeliveryRate::BURST_POLICY_KEY,
+        ValueType::Number(1, DeliveryRate::BURST_MAX as i64),
+        false,
+    ),
     ("max-age", ValueType::Age, false),
     ("stream-max-segment-size-bytes", at_least(0), false),
     (
@@ -188,6 +197,12 @@ pub fn parse_policy(
         }
     };
     check_definition(kind, origin, definition)?;
+    let rate_keys = [DeliveryRate::POLICY_KEY, DeliveryRate::BURST_POLICY_KEY];
+    if *apply_to == ApplyTo::Streams
+        && let Some(key) = rate_keys.iter().find(|key| definition.contains_key(**key))
+    {
+        return Err(Invalid::new(format!("streams do not support {key}")));
+    }
     Ok(Policy {
         vhost,
         operator: kind.is_operator(),
@@ -282,6 +297,12 @@ fn check_definition(
                     .as_str()
                     .is_some_and(|text| GroupBy::parse(text.as_bytes()).is_some()),
                 GroupBy::accepted_values(),
+            ),
+            ValueType::Rate => (
+                (value.as_str().and_then(DeliveryRate::parse))
+                    .or_else(|| DeliveryRate::per_second(value.as_f64()?))
+                    .is_some(),
+                DeliveryRate::ACCEPTED_VALUES.to_owned(),
             ),
             ValueType::OneOf(texts) => (
                 value.as_str().is_some_and(|text| texts.contains(&text)),

@@ -14,7 +14,9 @@
 //! formats are immutable, which the golden tests enforce.
 
 use crate::Definition;
-use crate::command::{Command, DEFAULT_VHOST_LIMITS};
+use crate::author::AuthoredChange;
+use crate::command::{Command, DEFAULT_VHOST_LIMITS, Policy};
+use crate::delivery_rate::DeliveryRate;
 
 /// A version of the cluster-wide formats and protocols.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,6 +46,12 @@ impl FeatureLevel {
     pub const BATCHED_GETS: FeatureLevel = FeatureLevel(12);
     /// A classic queue may deliver a message that was published without confirms before its commit.
     pub const EARLY_DELIVERY: FeatureLevel = FeatureLevel(12);
+    /// Queues can have a delivery rate.
+    pub const DELIVERY_RATE: FeatureLevel = FeatureLevel(12);
+    /// A queue's statistics say whether it is throttled or full, and count its refused publishes.
+    pub const LIMIT_STATS: FeatureLevel = FeatureLevel(12);
+    /// A queue's leader lists its unacked messages.
+    pub const UNACKED_LIST: FeatureLevel = FeatureLevel(12);
     /// A change names its user's login backend, so that users can find their own changes.
     pub const CHANGE_OWNERS: FeatureLevel = FeatureLevel(12);
 }
@@ -61,7 +69,7 @@ impl std::fmt::Display for FeatureLevel {
 }
 
 impl Command {
-    /// Returns the lowest served feature level at which all nodes can decode this command.
+    /// Returns the lowest served feature level at which all nodes can decode and apply this command.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
@@ -71,6 +79,19 @@ impl Command {
             }
             Command::Import { definitions } if definitions.iter().any(is_quota) => {
                 FeatureLevel::QUOTAS
+            }
+            Command::PutPolicy(policy) if limits_deliveries(policy) => FeatureLevel::DELIVERY_RATE,
+            Command::Authored(authored)
+                if let AuthoredChange::Policy(policy) = &authored.change
+                    && limits_deliveries(policy) =>
+            {
+                FeatureLevel::DELIVERY_RATE
+            }
+            Command::Import { definitions } if any_limits_deliveries(definitions) => {
+                FeatureLevel::DELIVERY_RATE
+            }
+            Command::Apply(change) if any_limits_deliveries(&change.put) => {
+                FeatureLevel::DELIVERY_RATE
             }
             Command::SetVhostLimit { .. }
             | Command::BootstrapCluster { .. }
@@ -126,4 +147,19 @@ impl Command {
 fn is_quota(definition: &Definition) -> bool {
     matches!(definition, Definition::VhostLimit { limit, .. } if limit.is_rate())
         || matches!(definition, Definition::GlobalParameter { name, .. } if name == DEFAULT_VHOST_LIMITS)
+}
+
+/// Streams skip such a policy. An earlier release would apply it to them, and could therefore choose
+/// another number of replicas.
+fn limits_deliveries(policy: &Policy) -> bool {
+    let definition = warren_amqp091::Table::parse(&policy.definition).unwrap_or_default();
+    [DeliveryRate::POLICY_KEY, DeliveryRate::BURST_POLICY_KEY]
+        .iter()
+        .any(|key| definition.get(key).is_some())
+}
+
+fn any_limits_deliveries(definitions: &[Definition]) -> bool {
+    definitions.iter().any(
+        |definition| matches!(definition, Definition::Policy(policy) if limits_deliveries(policy)),
+    )
 }

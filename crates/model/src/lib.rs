@@ -18,6 +18,7 @@
 
 mod backoff;
 pub mod consumer;
+pub mod delivery_rate;
 pub mod feature_level;
 pub mod group_by;
 pub mod ids;

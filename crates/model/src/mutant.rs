@@ -167,6 +167,9 @@ mutants! {
     EarlyOvertakes "early-overtakes" "an early delivery overtakes the ready messages of its queue",
     ConfirmedDeliveredEarly "confirmed-delivered-early" "a publish in confirm mode is delivered before its commit",
     QuorumDeliveredEarly "quorum-delivered-early" "a quorum queue delivers a message before its commit",
+
+    TokensRefilled "tokens-refilled" "a new leader starts with a full burst of a queue's delivery rate",
+    TokenUnscheduled "token-unscheduled" "a throttled queue sets no timer for its next token",
 }
 
 #[cfg(feature = "mutants")]

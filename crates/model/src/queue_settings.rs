@@ -40,6 +40,8 @@ pub struct QueueSettings {
     /// The prefetch count of a consumer that acknowledges its messages and has no prefetch limit.
     /// It comes from the configuration of the leader's node.
     pub default_prefetch: Option<u32>,
+    /// How fast the queue may deliver, to all its consumers and getters together.
+    pub delivery_rate: Option<crate::delivery_rate::DeliveryRate>,
     /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
     /// Selects the key of each message, if those with the same key are delivered one at a time.

@@ -1,4 +1,6 @@
-//! Parses sizes, durations and percentages, for the configuration file and for `warrenctl`.
+//! Parses sizes, durations and percentages, for the configuration file, queue settings and `warrenctl`.
+
+use warren_amqp091::Value;
 
 const MINUTE_MS: u128 = 60_000;
 const DAY_MS: u128 = 24 * 60 * MINUTE_MS;
@@ -84,6 +86,19 @@ impl Quantity {
         let (whole, decimals) = self.number.split_once('.').unwrap_or((&self.number, ""));
         let denominator = 10_u128.checked_pow(u32::try_from(decimals.len()).ok()?)?;
         Some((format!("{whole}{decimals}").parse().ok()?, denominator))
+    }
+}
+
+/// Returns a field value of any numeric type.
+pub fn number(value: &Value<'_>) -> Option<f64> {
+    if let Value::F64(float) = *value {
+        Some(float)
+    } else if let Value::F32(float) = *value {
+        Some(float.into())
+    } else if let Value::Decimal { scale, value } = *value {
+        Some(f64::from(value) / 10f64.powi(scale.into()))
+    } else {
+        Some(value.as_integer()? as f64)
     }
 }
 

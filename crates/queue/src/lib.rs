@@ -56,4 +56,5 @@ pub use types::keys::ExportedKey;
 pub use types::keys::KeyUpdate;
 pub use types::refused_items::RefusedItems;
 pub use types::ttl_history::TtlHistory;
+pub use types::wait_times::WaitTimes;
 pub use types::{cause, delivery_state, discard};

@@ -604,6 +604,8 @@ pub enum QueueResponse {
     Routing(Box<RoutingProgress>),
     /// The value of a [`RoutingQuery::Value`] is routed, and so are all values before this position.
     RoutedValues(u64),
+    /// The response to [`QueueOperation::Unacked`], with the oldest delivery first.
+    Unacked(Vec<UnackedDelivery>),
 }
 
 /// An administrative operation on a queue.
@@ -660,6 +662,25 @@ pub enum QueueOperation {
     ReadInOrder(Box<StoreRead>),
     /// Waits for a store's ordered publishes. Requires feature level 12.
     AwaitRouting(Box<RoutingQuery>),
+    /// Lists up to `count` unacked messages, and at most [`UNACKED_LISTED_MAX`]. Response:
+    /// [`QueueResponse::Unacked`]. Requires feature level 12.
+    Unacked { count: u32 },
+}
+
+/// The most messages in a [`QueueResponse::Unacked`].
+pub const UNACKED_LISTED_MAX: u32 = 1000;
+
+/// A message that a client has received and not settled.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnackedDelivery {
+    /// The consumer or getter that holds the message.
+    pub consumer: ConsumerId,
+    /// The time since the delivery.
+    pub age_ms: u64,
+    /// The number of this delivery: 1 plus the times that the message was requeued.
+    pub delivery_count: u32,
+    /// An estimate if an earlier leader delivered the message.
+    pub body_bytes: u32,
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

@@ -3,6 +3,7 @@
 
 use crate::types::discard::DiscardCounts;
 use crate::types::load::LoadProgress;
+use crate::types::wait_times::WaitTimes;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::{AddAssign, SubAssign};
@@ -80,6 +81,20 @@ pub struct QueueGauges {
     /// does not include them.
     #[rkyv(with = rkyv::with::Skip)]
     pub discarded: DiscardCounts,
+    /// The publishes refused since the leader opened the queue. The released encoding of this type
+    /// includes neither this nor the next two fields.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub refused: u64,
+    /// Whether a length limit makes the queue refuse publishes.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub is_full: bool,
+    /// Whether the delivery rate holds ready messages back.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub is_throttled: bool,
+    /// For how long messages waited for their first delivery, since the queue was last closed. It is
+    /// not sent to other nodes.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub waits: Option<WaitTimes>,
 }
 
 impl QueueGauges {
@@ -344,7 +359,7 @@ pub enum QueueSelection {
     Active,
     /// The queues that have parked messages.
     Parked,
-    /// The queues that may need an operator: those that are paused, have parked messages, redeliver,
+    /// The queues that may need an operator: those that are paused or full, have parked messages, redeliver,
     /// have a backlog without a consumer or of dead letters, or have a problem with their message groups.
     Notable,
 }
@@ -372,6 +387,7 @@ impl QueueSelection {
                         || gauges.oldest_age_ms >= Self::GROWING_AGE_MIN_MS);
                 let has_backlog = is_growing || counts.ready >= Self::BACKLOG_MIN;
                 gauges.paused
+                    || gauges.is_full
                     || gauges.restore.is_some()
                     || gauges.parked > 0
                     || gauges.has_dead_letter_backlog(counts)

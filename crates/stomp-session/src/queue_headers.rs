@@ -6,6 +6,7 @@ use crate::md5;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_amqp091::{OwnedValue, TableBuilder, Value};
+use warren_model::delivery_rate::DeliveryRate;
 use warren_session_host::{DeclareMode, Host, NAME_MAX, QueueDeclaration, Topology as _};
 
 const SUBSCRIPTION_PREFIX: &str = "stomp-subscription-";
@@ -18,7 +19,8 @@ const TEXT_ARGUMENTS: [&str; 6] = [
     "x-overflow",
     "x-queue-type",
 ];
-const NUMBER_ARGUMENTS: [&str; 8] = [
+const NUMBER_ARGUMENTS: [&str; 9] = [
+    DeliveryRate::BURST_ARGUMENT,
     "x-delivery-limit",
     "x-expires",
     "x-max-length",
@@ -103,6 +105,12 @@ fn apply_headers(
         if let Some(number) = frame.number(name)? {
             arguments.put_value(name.as_bytes(), &Value::I64(number));
         }
+    }
+    if let Some(text) = frame.header(DeliveryRate::ARGUMENT) {
+        // A number must equal that of an AMQP client which declares the same queue.
+        let number = frame.number(DeliveryRate::ARGUMENT).ok().flatten();
+        let rate = number.map_or(Value::LongStr(text.trim_ascii()), Value::I64);
+        arguments.put_value(DeliveryRate::ARGUMENT.as_bytes(), &rate);
     }
     if let Some(is_single) = strict_flag(frame, SINGLE_ACTIVE)? {
         arguments.put_value(SINGLE_ACTIVE.as_bytes(), &Value::Bool(is_single));

@@ -711,6 +711,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Load(_)
         | QueueResponse::Stream(_)
         | QueueResponse::Groups(_)
+        | QueueResponse::Unacked(_)
         | QueueResponse::Progress(_)
         | QueueResponse::Survey(_)
         | QueueResponse::Searched(_)

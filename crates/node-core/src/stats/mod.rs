@@ -38,6 +38,7 @@ use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
 use vhost_outcomes::VhostOutcomes;
+use warren_queue::WaitTimes;
 use warren_queue::discard::{DiscardCounts, DiscardReason, RemovalCounts};
 use warren_session_host::MessageCounts;
 use warren_stream_protocol::ErrorCounts;
@@ -66,6 +67,7 @@ pub struct Counters {
     publish_totals: Mutex<ByProtocol<PublishTotals>>,
     removals: Mutex<RemovalCounts>,
     stream_errors: Mutex<ErrorCounts>,
+    waits: Mutex<WaitTimes>,
 }
 
 /// One value for each [`ClientProtocol`], indexed by its discriminant.
@@ -100,6 +102,7 @@ impl Counters {
             publish_totals: Mutex::default(),
             removals: Mutex::default(),
             stream_errors: Mutex::default(),
+            waits: Mutex::default(),
         }
     }
 
@@ -130,6 +133,15 @@ impl Counters {
 
     pub fn add_removals(&self, more: RemovalCounts) {
         *self.removals.lock() += more;
+    }
+
+    /// Returns for how long messages waited for their first delivery, in the queues that this node led.
+    pub fn waits(&self) -> WaitTimes {
+        *self.waits.lock()
+    }
+
+    pub fn add_waits(&self, more: WaitTimes) {
+        *self.waits.lock() += more;
     }
 
     /// Counts messages that were discarded before they reached a queue or a caller.

@@ -1,8 +1,8 @@
 //! Per-queue statistics for listings, and their encoding between nodes.
 //!
 //! The requesting node selects the row format with a tag, whose second byte may restrict the rows to a
-//! [`QueueSelection`]. This release requests only the newest format. It still encodes the others, which a
-//! node of release 1.1.0 requests while its routing table lags.
+//! [`QueueSelection`]. This release requests the newest format of the cluster's feature level. It still
+//! encodes the others, which a node of release 1.1.0 requests while its routing table lags.
 
 use crate::stats::meter::{MessageStats, count_and_rate};
 use crate::stats::queue_totals::MessageTotals;
@@ -13,7 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{QueueId, ShardId};
+use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::discard::DiscardReason;
 use warren_queue::load::LoadProgress;
@@ -284,6 +284,51 @@ impl From<StatsV7> for FlowStats {
     }
 }
 
+/// Adds the effects of the length limits and of the delivery rate.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV8 {
+    stats: StatsV7,
+    refused: u64,
+    is_full: bool,
+    is_throttled: bool,
+}
+
+impl From<FlowStats> for StatsV8 {
+    fn from(stats: FlowStats) -> Self {
+        Self {
+            stats: stats.into(),
+            refused: stats.details.refused,
+            is_full: stats.details.is_full,
+            is_throttled: stats.details.is_throttled,
+        }
+    }
+}
+
+impl From<StatsV8> for FlowStats {
+    fn from(row: StatsV8) -> Self {
+        let mut stats = Self::from(row.stats);
+        stats.details.refused = row.refused;
+        stats.details.is_full = row.is_full;
+        stats.details.is_throttled = row.is_throttled;
+        stats
+    }
+}
+
+impl<S: Into<FlowStats>> Row<S> {
+    fn entries(rows: Vec<Self>) -> Vec<QueueStatsEntry> {
+        let entry = |row: Self| {
+            let counts = MessageCounts {
+                ready: row.ready,
+                unacked: row.unacked,
+                bytes: row.bytes,
+                consumers: row.consumers,
+            };
+            (QueueId(row.queue), counts, QueueStats(row.stats.into()))
+        };
+        rows.into_iter().map(entry).collect()
+    }
+}
+
 impl<S: From<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -298,12 +343,17 @@ impl<S: From<FlowStats>> Row<S> {
     }
 }
 
-/// Returns the tag that requests at least the selected rows, in the format that [`decode`] reads.
-pub fn selection_tag(selection: QueueSelection) -> Bytes {
-    Bytes::from_static(match selection {
-        QueueSelection::All | QueueSelection::Active => &[7],
-        QueueSelection::Parked => &[7, 1],
-        QueueSelection::Notable => &[7, 2],
+/// Returns the tag that requests at least the selected rows, in the format that [`decode`] reads at
+/// the same level.
+pub fn selection_tag(selection: QueueSelection, level: FeatureLevel) -> Bytes {
+    let format = match level >= FeatureLevel::LIMIT_STATS {
+        true => 8,
+        false => 7,
+    };
+    Bytes::from(match selection {
+        QueueSelection::All | QueueSelection::Active => vec![format],
+        QueueSelection::Parked => vec![format, 1],
+        QueueSelection::Notable => vec![format, 2],
     })
 }
 
@@ -328,22 +378,16 @@ pub fn encode(
         [5] => rkyv::to_bytes(&Row::<StatsV5>::all(queues)),
         [6] => rkyv::to_bytes(&Row::<StatsV6>::all(queues)),
         [7] => rkyv::to_bytes(&Row::<StatsV7>::all(queues)),
+        [8] => rkyv::to_bytes(&Row::<StatsV8>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
 
-pub fn decode(bytes: &[u8]) -> Result<Vec<QueueStatsEntry>, rancor::Error> {
-    let read = |row: Row<StatsV7>| {
-        let counts = MessageCounts {
-            ready: row.ready,
-            unacked: row.unacked,
-            bytes: row.bytes,
-            consumers: row.consumers,
-        };
-        (QueueId(row.queue), counts, QueueStats(row.stats.into()))
-    };
-    let rows: Vec<Row<StatsV7>> = rkyv::from_bytes::<_, rancor::Error>(bytes)?;
-    Ok(rows.into_iter().map(read).collect())
+pub fn decode(bytes: &[u8], level: FeatureLevel) -> Result<Vec<QueueStatsEntry>, rancor::Error> {
+    match level >= FeatureLevel::LIMIT_STATS {
+        true => rkyv::from_bytes(bytes).map(Row::<StatsV8>::entries),
+        false => rkyv::from_bytes(bytes).map(Row::<StatsV7>::entries),
+    }
 }
 
 #[cfg(test)]
@@ -353,7 +397,8 @@ mod tests {
     #[test]
     fn tag_names_format_and_selection() {
         for selection in [QueueSelection::Parked, QueueSelection::Notable] {
-            assert_eq!(split_tag(&selection_tag(selection)), (&[7][..], selection));
+            let tag = selection_tag(selection, FeatureLevel::OLDEST_SERVED);
+            assert_eq!(split_tag(&tag), (&[7][..], selection));
         }
         assert_eq!(split_tag(&[]), (&[][..], QueueSelection::All));
     }
@@ -370,9 +415,17 @@ mod tests {
         for (count, reason) in (1..).zip(DiscardReason::ALL) {
             stats.details.discarded.record(reason, count);
         }
-        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
-        let format = selection_tag(QueueSelection::All);
-        assert_eq!(decode(&encode(&format, &queues)?)?, queues);
+        let mut limited = stats;
+        limited.details.refused = 3;
+        (limited.details.is_full, limited.details.is_throttled) = (true, true);
+        for (level, stats) in [
+            (FeatureLevel::OLDEST_SERVED, stats),
+            (FeatureLevel::NEWEST, limited),
+        ] {
+            let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
+            let format = selection_tag(QueueSelection::All, level);
+            assert_eq!(decode(&encode(&format, &queues)?, level)?, queues);
+        }
         // The released row: 36 bytes of counts, 21 counters, 8 gauges and 2 flags.
         assert_eq!(size_of::<rkyv::Archived<Row<FlowStats>>>(), 270);
         Ok(())

@@ -1,4 +1,5 @@
-//! Adds the messages that a worker's queues have discarded to the node's statistics.
+//! Adds the messages that a worker's queues have discarded, and the waits of those that they have
+//! delivered, to the node's statistics.
 
 use super::Worker;
 use tokio::time::Instant;
@@ -6,12 +7,15 @@ use warren_node_core::stats::losses::{Loss, LossKind};
 use warren_queue::discard::DiscardReason;
 
 impl Worker {
-    /// Reports the discards of this iteration. Call it before the iteration's responses are sent, so
+    /// Reports the discards and waits of this iteration. Call it before the iteration's responses are sent, so
     /// that a client finds the effect of its request counted.
     pub(super) fn report_discards(&mut self) {
         let counters = &self.handles.counters;
         if let Some(removals) = self.out.removals.take() {
             counters.add_removals(removals);
+        }
+        if let Some(waits) = self.out.waits.take() {
+            counters.add_waits(waits);
         }
         for discards in std::mem::take(&mut self.out.unexpected_discards) {
             let loss = Loss {

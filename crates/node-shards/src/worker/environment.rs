@@ -50,6 +50,10 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         })
     }
 
+    fn trace_early_delivery(&self, term: u64, place: (QueueId, u64), record: &[u8]) {
+        super::position_trace::delivered_early(term, place, record);
+    }
+
     fn is_missing(&self, queue: QueueId) -> bool {
         let metadata = self.handles.cluster.metadata();
         metadata.is_table_confirmed() && metadata.table().read().queue_by_id(queue).is_none()

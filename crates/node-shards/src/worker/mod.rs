@@ -442,9 +442,6 @@ impl Worker {
                 let _ = done.send(());
             }
         }
-        for (queue, position, record) in self.out.early_deliveries.drain(..) {
-            position_trace::delivered_early(term, (queue, position), &record);
-        }
         for letters in self.out.dead_letters.drain(..) {
             if letters.definition.settings.store.is_some() {
                 let store = letters.queue;

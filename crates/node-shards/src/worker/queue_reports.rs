@@ -83,15 +83,16 @@ pub async fn remote_report(
         ),
         WantedRows::Selected(selection) => (None, selection),
     };
+    let level = cluster.level();
     let frame = Frame {
         head: Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(&ids).ok()?),
-        bulk: queue_rows::selection_tag(selection),
+        bulk: queue_rows::selection_tag(selection, level),
     };
     let reply = cluster.request_peer(node, frame, timeout).await?;
     let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
     Some(QueueStatsReport {
         led_shards: led.into_iter().map(ShardId).collect(),
-        queues: queue_rows::decode(&reply.bulk).ok()?,
+        queues: queue_rows::decode(&reply.bulk, level).ok()?,
         totals: Vec::new(),
     })
 }

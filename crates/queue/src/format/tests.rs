@@ -686,6 +686,29 @@ fn early_delivery_formats() -> [(&'static str, Vec<u8>); 3] {
     ]
 }
 
+fn unacked_messages() -> [(&'static str, Vec<u8>); 2] {
+    let operation = QueueOperation::Unacked { count: 6 };
+    let response = QueueResponse::Unacked(vec![UnackedDelivery {
+        consumer: ConsumerId {
+            session: SESSION,
+            number: 4,
+        },
+        age_ms: 7,
+        delivery_count: 8,
+        body_bytes: 9,
+    }]);
+    [
+        (
+            "list-unacked-12",
+            request(QueueRequestKind::Admin(operation.into())),
+        ),
+        (
+            "unacked-12",
+            to_session(ToSession::Response { id: 5, response }),
+        ),
+    ]
+}
+
 #[test]
 fn formats_match_golden_bytes() {
     let hex = |bytes: Vec<u8>| {
@@ -712,7 +735,8 @@ fn formats_match_golden_bytes() {
         ])
         .chain(store_messages())
         .chain(ordered_publish_messages())
-        .chain(early_delivery_formats());
+        .chain(early_delivery_formats())
+        .chain(unacked_messages());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

@@ -26,7 +26,7 @@ use warren_model::stream::StreamPayload;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId, mutant};
 use window::CommitWindow;
 
-/// How long a batch that nobody awaits may wait for others to share its entry. See
+/// How long a batch that no client awaits may wait for others to share its entry. See
 /// [`QueueLeader::expect_burst`] and [`early`].
 const BURST_DELAY: Duration = Duration::from_millis(5);
 

@@ -185,6 +185,11 @@ impl QueueEnv for QueueContext<'_> {
     }
 
     #[inline]
+    fn monotonic_ms(&self) -> u64 {
+        self.now.monotonic.as_millis() as u64
+    }
+
+    #[inline]
     fn unreserved_bytes_max(&self) -> u32 {
         self.unreserved_bytes_max
     }
@@ -286,11 +291,14 @@ impl EventSink for QueueContext<'_> {
         }
     }
 
+    #[inline]
+    fn waited(&mut self, wait_ms: u64) {
+        self.out.waits.get_or_insert_default().record(wait_ms);
+    }
+
     fn delivered_early(&mut self, position: u64, record: &Record<'_>) {
-        let record = record.block.slice_ref(record.bytes());
-        self.out
-            .early_deliveries
-            .push((self.queue, position, record));
+        self.env
+            .trace_early_delivery(self.term, (self.queue, position), record.bytes());
     }
 
     fn request_permits(&mut self, to: ConsumerId) {

@@ -244,6 +244,7 @@ impl QueueLeader {
             }
         };
         let mut context = QueueContext::new(id, term, step);
+        served.queue.refill_tokens(&context);
         let was_blocking = served.queue.blocks_publishes();
         let result = act(served, &mut context);
         context.finish(served);

@@ -8,7 +8,7 @@ use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
 use crate::types::discard::RemovalCounts;
-use bytes::Bytes;
+use crate::types::wait_times::WaitTimes;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::mqtt::Store;
@@ -90,6 +90,9 @@ pub trait LeaderEnv: RecentEntries {
     fn claim_log_space(&self, _bytes: u64) -> bool {
         true
     }
+
+    /// Lets the simulator see the queue, position and record of a delivery that precedes its commit.
+    fn trace_early_delivery(&self, _term: u64, _place: (QueueId, u64), _record: &[u8]) {}
 }
 
 /// A queue's definition in the routing table.
@@ -146,9 +149,8 @@ pub struct LeaderOutput {
     pub unexpected_discards: Vec<UnexpectedDiscards>,
     /// The last queue with a message whose headers had no room for its annotations.
     pub omitted_annotations: Option<QueueId>,
-    /// The queue, position and record of each message that was delivered before its commit. The
-    /// worker only traces them.
-    pub early_deliveries: Vec<(QueueId, u64, Bytes)>,
+    /// For how long the messages that were delivered for the first time had waited.
+    pub waits: Option<WaitTimes>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
 }

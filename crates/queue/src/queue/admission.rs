@@ -48,6 +48,14 @@ impl Admission {
     }
 }
 
+/// The publishes that a queue has refused.
+#[derive(Debug, Default)]
+pub(super) struct RefusedPublishes {
+    pub(super) count: u64,
+    /// The body size of the last publish, if the queue had no room for it.
+    unfit_bytes: Option<u32>,
+}
+
 impl MessageInfo {
     /// Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them too.
     #[inline]
@@ -61,14 +69,27 @@ impl Queue {
     /// `Shed`, messages must be passed to [`Queue::enqueue`] in the order of their admission.
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8], now_ms: u64) -> Admission {
-        match self.settings.deduplication {
+        let admission = match self.settings.deduplication {
             None if self.settings.keeps_last_values => match self.settings.store {
                 Some(limits) => self.admit_stored(record, limits, now_ms),
                 None => self.admit_last_value(record, now_ms),
             },
             None => self.admit_within_limits(record, now_ms),
             Some(rule) => self.admit_unless_duplicate(record, rule, now_ms),
+        };
+        if !admission.is_confirmed() {
+            self.refusals.get_or_insert_default().count += 1;
         }
+        admission
+    }
+
+    /// Whether a length limit would refuse the smallest message, or another like the one it just refused.
+    pub(super) fn is_full(&self) -> bool {
+        let unfit_bytes = self.refusals.as_ref().and_then(|last| last.unfit_bytes);
+        let bytes = unfit_bytes.unwrap_or(1);
+        self.settings.rejects_publishes()
+            && (self.queued() > 0 || unfit_bytes.is_some())
+            && !self.has_room(1, bytes, bytes.into(), false)
     }
 
     #[inline]
@@ -134,9 +155,13 @@ impl Queue {
             return Admission::Accepted;
         }
         if !needs_room || self.has_room(1, record.len() as u32, bytes, is_delayed) {
+            if let Some(refusals) = &mut self.refusals {
+                refusals.unfit_bytes = None;
+            }
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
+        self.refusals.get_or_insert_default().unfit_bytes = Some(metadata.body_bytes);
         // A moved message stays in its source and is retried. Each try would leave a dead letter.
         let flags = RecordFlags::of(record);
         if self.settings.overflow != Overflow::RejectPublishDlx
@@ -190,9 +215,7 @@ impl Queue {
             .saturating_sub(log.rejected.len() as u64 + log.in_flight_delayed);
         let (ready, settings) = (self.counts().ready + incoming, &self.settings);
         let taken = match self.can_deliver() && incoming > 0 {
-            true => self
-                .consumers
-                .capacity((log.in_flight_bytes / incoming) as u32, incoming),
+            true => self.capacity((log.in_flight_bytes / incoming) as u32, incoming),
             false => 0,
         };
         let may_drop = settings.stream.is_some()
@@ -258,7 +281,7 @@ impl Queue {
             true => u64::from(self.queued() + self.unacked + delayed == 0),
             false => incoming,
         };
-        (incoming - self.consumers.capacity(record_bytes, deliverable)).max(delayed)
+        (incoming - self.capacity(record_bytes, deliverable)).max(delayed)
     }
 
     /// Adds the messages in flight to `count`.

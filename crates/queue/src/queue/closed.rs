@@ -1,12 +1,14 @@
 //! The compact form of a queue that has nothing to do: it has no consumer and no work in progress,
 //! and its messages simply wait.
 //!
-//! Closing keeps all state that affects behaviour and drops only caches. It does not depend on the
-//! index, so it works alike for unreplicated queues and while changes are still in flight in the log.
+//! Closing keeps all state that affects behaviour and drops only caches and the histogram of waits. It
+//! does not depend on the index, so it works alike for unreplicated queues and while changes are still in flight in the log.
 //! [`Queue::close`] names every field, so that a new one cannot be overlooked.
 
 use super::admin::load::QueueLoad;
+use super::admission::RefusedPublishes;
 use super::delivery::horizon::HorizonState;
+use super::delivery::rate::TokenBucket;
 use super::discards::DiscardState;
 use super::groups::GroupDeliveries;
 use super::keyed::KeyedState;
@@ -48,6 +50,14 @@ pub(crate) struct ClosedState {
     states: Option<Box<(DeliveryStateMap, AnnotationMap)>>,
     active_consumer: Option<Box<ConsumerId>>,
     group_deliveries: Option<Box<GroupDeliveries>>,
+    limits: Option<Box<LimitState>>,
+}
+
+/// The state of a closed queue's delivery rate, and its counts of refused and discarded messages.
+#[derive(Debug, Default)]
+struct LimitState {
+    bucket: Option<Box<TokenBucket>>,
+    refusals: Option<Box<RefusedPublishes>>,
     discarded: Option<Box<DiscardCounts>>,
 }
 
@@ -113,6 +123,10 @@ impl Queue {
             flow,
             groups,
             discards,
+            bucket,
+            refusals,
+            // Only open queues report this.
+            waits: _,
             // The leader supplies these again.
             name: _,
             settings: _,
@@ -140,6 +154,7 @@ impl Queue {
         let is_replicated = replicated.is_some();
         let replicated = replicated.unwrap_or_default();
         let keeps_horizon = replicated.horizon.must_be_kept(ready.len() > 0);
+        let discarded = discards.and_then(|discards| discards.close());
         ClosedState {
             flow,
             paused,
@@ -162,7 +177,13 @@ impl Queue {
             states: (!states.is_empty()).then(|| Box::new((states, annotations))),
             active_consumer: consumers.active.map(Box::new),
             group_deliveries: groups.map(|groups| Box::new(groups.deliveries)),
-            discarded: discards.and_then(|discards| discards.close()),
+            limits: (bucket.is_some() || refusals.is_some() || discarded.is_some()).then(|| {
+                Box::new(LimitState {
+                    bucket,
+                    refusals,
+                    discarded,
+                })
+            }),
         }
     }
 }
@@ -202,6 +223,11 @@ impl ClosedState {
         });
         let (states, annotations) = unbox(self.states);
         let (message_ttl_end, ttls) = unbox(self.ttls);
+        let LimitState {
+            bucket,
+            refusals,
+            discarded,
+        } = unbox(self.limits);
         let mut queue = Queue {
             name,
             flow: self.flow,
@@ -216,9 +242,9 @@ impl ClosedState {
             records: unbox(self.records),
             states,
             annotations,
-            discards: self
-                .discarded
-                .map(|total| Box::new(DiscardState::reopen(*total))),
+            bucket,
+            refusals,
+            discards: discarded.map(|total| Box::new(DiscardState::reopen(*total))),
             ..Queue::new(settings)
         };
         queue.expiry.message_ttl_end = message_ttl_end;

@@ -18,6 +18,8 @@ use warren_model::metadata::RecordMetadata;
 pub(crate) trait EventSink {
     /// Delivers a message to a consumer, or in response to a get.
     fn deliver(&mut self, to: ConsumerId, delivery: &Delivery<'_>);
+    /// Reports for how long a message has waited for its first delivery.
+    fn waited(&mut self, _wait_ms: u64) {}
     /// Reports that the last delivery preceded the message's commit.
     fn delivered_early(&mut self, _position: u64, _record: &Record<'_>) {}
     /// Requests permits for a consumer whose channel has a shared prefetch limit, because messages
@@ -49,6 +51,8 @@ pub(crate) trait EventSink {
 pub(crate) trait QueueEnv: EventSink {
     /// Returns the milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
+    /// Returns the milliseconds on this node's monotonic clock.
+    fn monotonic_ms(&self) -> u64;
     /// Returns the size of the largest body that is delivered without a reservation.
     fn unreserved_bytes_max(&self) -> u32;
     /// Whether the queue's settings are known to be up to date. No message is dropped under

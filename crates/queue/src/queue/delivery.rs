@@ -4,6 +4,7 @@ pub(super) mod claims;
 pub(super) mod early;
 pub(super) mod horizon;
 pub(super) mod links;
+pub(super) mod rate;
 pub(super) mod settlement;
 pub(super) mod unacked;
 
@@ -176,10 +177,15 @@ impl Queue {
 
     #[inline]
     pub(super) fn can_deliver(&self) -> bool {
-        self.mode == ServiceMode::Full && !self.paused && !self.is_restoring()
+        self.mode == ServiceMode::Full && !self.paused && !self.is_restoring() && self.has_token()
     }
 
-    /// Delivers ready messages round-robin until no message or no consumer capacity is left.
+    /// Returns how many messages of `len` record bytes the queue could deliver immediately, up to `max`.
+    pub(super) fn capacity(&self, len: u32, max: u64) -> u64 {
+        self.consumers.capacity(len, self.within_rate(max))
+    }
+
+    /// Delivers ready messages round-robin until no message, token or consumer capacity is left.
     pub(super) fn dispatch(&mut self, context: &mut impl QueueEnv) {
         if mutant!(EarlyOvertakes) {
             self.deliver_early(context);
@@ -205,6 +211,7 @@ impl Queue {
             return self.dispatch_grouped(context);
         }
         while self.ready.len() > 0
+            && self.has_token()
             && self.may_read_head(context)
             && let Some(index) = self.consumers.next_receiver()
             && let Some(info) = self.peek_next(context)
@@ -253,6 +260,7 @@ impl Queue {
             return false;
         };
         self.count_taken(info);
+        self.meter_delivery(info, false, context);
         let to = self.consumers.get(index);
         let rewritten = rewrite(record.bytes(), None, to.is_link());
         let len = send(to.id, (info.position, record), (false, rewritten), context);
@@ -289,21 +297,39 @@ impl Queue {
         &mut self,
         (to, is_link): (ConsumerId, bool),
         info: &MessageInfo,
-        sink: &mut impl EventSink,
+        context: &mut impl QueueEnv,
     ) -> u32 {
         let (position, redelivered) = (info.position, self.is_redelivery(info));
-        self.flow.redeliver += u64::from(redelivered);
+        self.meter_delivery(info, redelivered, context);
         let has_counts = is_link || self.settings.quorum;
         let state = self.states.get(position).filter(|_| has_counts);
         let annotations = self.annotations.get(position);
         let record = self.records.get(position);
         record.map_or(0, |record| {
             let annotated =
-                annotations.and_then(|added| added.apply_or_report(record.bytes(), sink));
+                annotations.and_then(|added| added.apply_or_report(record.bytes(), context));
             let contents = annotated.as_deref().unwrap_or(record.bytes());
             let rewritten = rewrite(contents, state, is_link).or(annotated);
-            send(to, (position, &record), (redelivered, rewritten), sink)
+            send(to, (position, &record), (redelivered, rewritten), context)
         })
+    }
+
+    /// Takes the token for a delivery or get, and records the wait if it is the message's first.
+    #[inline]
+    fn meter_delivery(
+        &mut self,
+        info: &MessageInfo,
+        redelivered: bool,
+        context: &mut impl QueueEnv,
+    ) {
+        self.take_token(context);
+        if redelivered {
+            self.flow.redeliver += 1;
+        } else {
+            let wait_ms = context.now_ms().saturating_sub(self.waiting_since_ms(info));
+            self.waits.get_or_insert_default().record(wait_ms);
+            context.waited(wait_ms);
+        }
     }
 
     /// Updates counters and flow control for a delivery. Returns true if the message is now

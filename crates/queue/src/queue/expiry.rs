@@ -419,15 +419,10 @@ impl Queue {
         let Some(consumer) = index.and_then(|index| self.consumers.get_mut(index)) else {
             return;
         };
-        for age in ages {
-            if let Some(unacked) = consumer.unacked.get_mut(age.position) {
-                unacked.since_ms = unacked.since_ms.min(now_ms.saturating_sub(age.unacked_ms));
-                self.expiry.schedule_consumer_timeout(
-                    &consumer.options,
-                    &self.settings,
-                    unacked.since_ms,
-                );
-            }
+        let delivery = |age: &UnackedAge| (age.position, now_ms.saturating_sub(age.unacked_ms));
+        if let Some(since_ms) = consumer.unacked.backdate(ages.iter().map(delivery)) {
+            self.expiry
+                .schedule_consumer_timeout(&consumer.options, &self.settings, since_ms);
         }
     }
 

@@ -62,9 +62,12 @@ use crate::types::annotations::AnnotationMap;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeliveryState, DeliveryStateMap};
 use crate::types::ttl_history::TtlHistory;
+use crate::types::wait_times::WaitTimes;
+use admission::RefusedPublishes;
 use consumers::{Consumers, PermitWait};
 use dead_letter::DeadLetterState;
 use delivery::claims::Claims;
+use delivery::rate::TokenBucket;
 use discards::DiscardState;
 use expiry::Expiry;
 use groups::GroupState;
@@ -133,6 +136,12 @@ pub(crate) struct Queue {
     ready: ReadyMessages,
     consumers: Consumers,
     permit_wait: PermitWait,
+    /// Set exactly if the settings have a delivery rate.
+    bucket: Option<Box<TokenBucket>>,
+    /// Allocated on the first delivery.
+    waits: Option<Box<WaitTimes>>,
+    /// Allocated on the first refusal.
+    refusals: Option<Box<RefusedPublishes>>,
     unacked: u64,
     unacked_bytes: u64,
     claims: Option<Box<Claims>>,
@@ -179,6 +188,7 @@ impl Queue {
     pub(crate) fn new(settings: Arc<QueueSettings>) -> Self {
         Self {
             groups: settings.group_by.as_ref().map(|_| Box::default()),
+            bucket: settings.delivery_rate.map(TokenBucket::full),
             settings,
             next: FIRST_POSITION,
             budget: TICK_BUDGET,
@@ -194,6 +204,7 @@ impl Queue {
     pub(crate) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
         let before = std::mem::replace(&mut self.settings, settings);
         self.reset_deadlines();
+        self.update_bucket();
         if before.group_by != self.settings.group_by {
             // The counts of deliveries describe the previous key.
             self.groups = None;
@@ -268,6 +279,7 @@ impl Queue {
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
             self.permit_wait.until_ms,
+            self.schedule_token(now_ms),
             self.consumers.reservations_due_ms(),
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),

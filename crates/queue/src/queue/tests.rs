@@ -56,6 +56,9 @@ impl QueueEnv for RecordingSink {
     fn now_ms(&self) -> u64 {
         1
     }
+    fn monotonic_ms(&self) -> u64 {
+        1
+    }
     fn unreserved_bytes_max(&self) -> u32 {
         u32::MAX
     }

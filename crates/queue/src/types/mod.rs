@@ -11,6 +11,7 @@ pub(crate) mod load;
 mod paged_map;
 pub(crate) mod refused_items;
 pub(crate) mod ttl_history;
+pub(crate) mod wait_times;
 
 /// The first position of a queue. Position 0 is never used.
 pub(crate) const FIRST_POSITION: u64 = 1;

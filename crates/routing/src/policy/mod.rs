@@ -18,6 +18,7 @@
 
 pub(crate) mod affected;
 pub(crate) mod comparison;
+pub(crate) mod delivery_rate;
 mod former_expiry;
 pub(crate) mod group_by;
 pub(crate) mod locator;
@@ -89,9 +90,11 @@ const CLASSIC_KEYS: [&str; 8] = [
     "queue-mode",
 ];
 /// Keys that streams do not support, in addition to the previous two lists.
-const QUEUE_KEYS: [&str; 8] = [
+const QUEUE_KEYS: [&str; 10] = [
     "dead-letter-exchange",
     "dead-letter-routing-key",
+    "delivery-burst",
+    "delivery-rate",
     "expires",
     "group-by",
     "max-length",

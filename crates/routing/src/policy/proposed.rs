@@ -8,7 +8,7 @@ use super::queue_settings::settings_of;
 use super::restored_copy::is_restored_copy;
 use super::session_queues::{add_implicit_settings, remove_default_delivery_limit};
 use super::skipped::{self, SkippedPolicy};
-use super::{CompiledPolicy, Policies, PolicyTarget};
+use super::{CompiledPolicy, Policies, PolicyTarget, delivery_rate};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::Policy;
@@ -110,6 +110,7 @@ impl ProposedPolicies {
                 configured,
                 self.level,
             );
+            delivery_rate::remove_below_level(&mut settings, self.level);
             settings.expires_ms.take_if(|_| queue.is_migrating);
             let side = Side {
                 policies,

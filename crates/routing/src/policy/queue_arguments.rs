@@ -8,6 +8,7 @@
 
 use crate::arguments::{as_name, as_text, parse};
 use crate::command::aliases::KEY_HEADER;
+use crate::policy::delivery_rate;
 use crate::policy::restored_copy::is_restored_copy;
 use crate::policy::stream_arguments::{
     self, CLUSTER_SIZE, CONSUMER_ARGUMENTS, FILTER_SIZE, MAX_AGE, SEGMENT_SIZE,
@@ -179,9 +180,11 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
 /// Returns the arguments that must be equivalent when a queue is redeclared.
 pub(crate) fn compared_arguments(arguments: &[u8], level: FeatureLevel) -> Vec<&'static str> {
     let grouping = replay_rules::compares_group_by(level).then_some(GroupBy::ARGUMENT);
+    let rate = (level >= FeatureLevel::DELIVERY_RATE).then_some(delivery_rate::ARGUMENTS);
     type_of(arguments)
         .supported_arguments(level)
         .chain(grouping)
+        .chain(rate.into_iter().flatten())
         .collect()
 }
 
@@ -238,7 +241,7 @@ pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refus
         let reason = "\"streams do not support this argument\"";
         return Err(invalid(declare, "x-message-deduplication", reason));
     }
-    Ok(())
+    delivery_rate::check(declare)
 }
 
 fn check_supported_value(argument: &str, value: &Value<'_>) -> Result<(), Reason> {

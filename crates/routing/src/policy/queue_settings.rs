@@ -8,6 +8,7 @@
 
 use crate::arguments::{as_name, as_text};
 use crate::command::aliases::{KEY_HEADER, argument};
+use crate::policy::delivery_rate;
 use crate::policy::former_expiry::without_former_expiry;
 use crate::policy::group_by::group_by_argument;
 use crate::policy::queue_arguments::{QUORUM, STREAM, type_name};
@@ -20,6 +21,7 @@ use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_amqp091::{OwnedValue, Table as FieldTable, Value};
 use warren_model::command::DeclareQueue;
+use warren_model::delivery_rate::DeliveryRate;
 use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::{
     DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, PriorityScale,
@@ -37,13 +39,15 @@ enum MergeRule {
     /// The lower value wins. A negative value means unlimited and always loses.
     Lower,
     Higher,
+    /// The slower delivery rate wins.
+    Slower,
     Argument,
     PolicyIfQuorum,
     /// Policies cannot set the key, as in RabbitMQ. Only an update of the queue changes it.
     ArgumentOnly,
 }
 
-const KEYS: [(&str, MergeRule); 28] = [
+const KEYS: [(&str, MergeRule); 30] = [
     ("message-ttl", MergeRule::Lower),
     ("expiry", MergeRule::Argument),
     ("expires", MergeRule::Lower),
@@ -64,6 +68,8 @@ const KEYS: [(&str, MergeRule); 28] = [
     ("delayed-retry-multiplier", MergeRule::Argument),
     ("consumer-timeout", MergeRule::Lower),
     ("consumer-disconnected-timeout", MergeRule::Lower),
+    (DeliveryRate::POLICY_KEY, MergeRule::Slower),
+    (DeliveryRate::BURST_POLICY_KEY, MergeRule::Lower),
     ("single-active-consumer", MergeRule::ArgumentOnly),
     (GroupBy::POLICY_KEY, MergeRule::Argument),
     ("max-age", MergeRule::Argument),
@@ -134,6 +140,7 @@ impl Table {
         if let Some(linger_ms) = self.abandoned_group_expiry_ms(queue) {
             settings.expires_ms = Some(settings.expires_ms.unwrap_or(linger_ms).min(linger_ms));
         }
+        delivery_rate::remove_below_level(&mut settings, self.level());
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
         if is_restored_copy(queue.arguments) {
             (settings.is_inert, settings.delivery_limit) = (true, None);
@@ -268,6 +275,7 @@ impl<'a> SettingInputs<'a> {
             retry: self.retry(),
             consumer_timeout_ms: self.number("consumer-timeout"),
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
+            delivery_rate: self.delivery_rate(),
             default_prefetch: None,
             keeps_last_values: false,
             store: None,
@@ -279,6 +287,13 @@ impl<'a> SettingInputs<'a> {
             deduplication_header: key_header(self.arguments).map(Box::from),
             deduplication: self.deduplication(),
         }
+    }
+
+    fn delivery_rate(&self) -> Option<DeliveryRate> {
+        let rate = DeliveryRate::from_value(&self.value(DeliveryRate::POLICY_KEY)?)?;
+        let burst = self.value(DeliveryRate::BURST_POLICY_KEY);
+        let burst = burst.as_ref().and_then(DeliveryRate::burst_from_value);
+        Some(rate.with_burst(burst.unwrap_or(1)))
     }
 
     fn deduplication(&self) -> Option<Deduplication> {
@@ -345,8 +360,7 @@ impl<'a> SettingInputs<'a> {
         let (_, merge) = *KEYS.iter().find(|(name, _)| *name == key)?;
         let mut arguments = self.arguments.iter();
         let argument = arguments.find(|(name, _)| is_argument_for(name.as_bytes(), key));
-        let argument = argument
-            .filter(|_| key != GroupBy::POLICY_KEY || group_by_argument(self.arguments).is_ok());
+        let argument = argument.filter(|(_, value)| self.takes_effect(key, value));
         let argument = argument.map(|(_, value)| (value, SettingSource::Argument));
         let policy = self
             .policies
@@ -359,6 +373,11 @@ impl<'a> SettingInputs<'a> {
             MergeRule::Lower => {
                 policy_value.unwrap_or(u64::MAX) < argument_value.unwrap_or(u64::MAX)
             }
+            MergeRule::Slower => {
+                let [argument, policy] =
+                    [argument, policy].map(|candidate| DeliveryRate::from_value(&candidate?.0));
+                (policy.zip(argument)).is_some_and(|(policy, other)| policy.is_slower_than(other))
+            }
             MergeRule::Higher => policy_value > argument_value,
             MergeRule::PolicyIfQuorum => self.quorum,
             MergeRule::Argument | MergeRule::ArgumentOnly => false,
@@ -368,6 +387,18 @@ impl<'a> SettingInputs<'a> {
             policy.or(argument)
         } else {
             argument.or(policy)
+        }
+    }
+
+    /// Whether a new queue could have this argument, which an earlier release stored without a check.
+    fn takes_effect(&self, key: &str, value: &Value<'_>) -> bool {
+        match key {
+            GroupBy::POLICY_KEY => group_by_argument(self.arguments).is_ok(),
+            DeliveryRate::POLICY_KEY => !self.stream && DeliveryRate::from_value(value).is_some(),
+            DeliveryRate::BURST_POLICY_KEY => {
+                !self.stream && DeliveryRate::burst_from_value(value).is_some()
+            }
+            _ => true,
         }
     }
 }
@@ -383,15 +414,7 @@ fn as_u64(value: &Value<'_>) -> Option<u64> {
 /// Converts a value of any numeric type to thousandths. Returns `None` unless it is between 1
 /// and 1000.
 pub(crate) fn multiplier_thousandths(value: &Value<'_>) -> Option<u32> {
-    let number = if let Value::F64(float) = *value {
-        float
-    } else if let Value::F32(float) = *value {
-        f64::from(float)
-    } else if let Value::Decimal { scale, value } = *value {
-        f64::from(value) / 10f64.powi(scale.into())
-    } else {
-        value.as_integer()? as f64
-    };
+    let number = warren_model::units::number(value)?;
     (1.0..=1000.0)
         .contains(&number)
         .then(|| (number * 1000.0).round() as u32)

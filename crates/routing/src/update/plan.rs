@@ -147,9 +147,12 @@ impl Table {
     /// Refuses new values that would have no effect. Those that an earlier release stored may stay.
     fn check_new_values(&self, update: &ArgumentUpdate) -> Result<(), Refusal> {
         let changed = changed_arguments(&update.expected, &update.arguments);
+        let rate = crate::policy::delivery_rate::ARGUMENTS;
+        let changes_rate = rate.iter().any(|name| changed.contains(*name));
         let is_checked = |name: &[u8]| {
-            // The type decides what other arguments mean.
-            name == TYPE.as_bytes() || changed.contains(&*String::from_utf8_lossy(name))
+            let name = &*String::from_utf8_lossy(name);
+            // The type decides what other arguments mean, and a burst needs a rate.
+            name == TYPE || changed.contains(name) || (changes_rate && rate.contains(&name))
         };
         let checked = retain(&update.arguments, is_checked).into_bytes();
         match self.find_target(&update.vhost, &update.target)? {

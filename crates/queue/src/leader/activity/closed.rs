@@ -17,6 +17,7 @@ pub(in crate::leader) struct ClosedQueue {
     pub(in crate::leader) definition: QueueDefinition,
     pub(in crate::leader) settings_version: u32,
     pub(in crate::leader) was_consumed_from: bool,
+    is_full: bool,
     last_gets: BTreeMap<ConsumerId, u64>,
     idle: ClosedIdleTimer,
     active_ms: u64,
@@ -83,6 +84,7 @@ impl ServedQueue {
             definition,
             settings_version,
             was_consumed_from,
+            is_full: stats.is_full,
             // A map that has become empty still has a node.
             last_gets: Some(last_gets)
                 .filter(|gets| !gets.is_empty())
@@ -117,6 +119,7 @@ impl ClosedQueue {
             oldest_ms: (ready > 0).then_some(self.oldest_ms),
             stream_lags: None,
             has_notable_groups: groups.is_notable(),
+            is_full: self.is_full,
         }
     }
 

@@ -93,6 +93,9 @@ impl ServedQueue {
                 )
             }
         };
+        if let Some(term) = term.filter(|term| term.inherited(id) > 0) {
+            queue.empty_bucket(term.recovery.started_at().as_millis() as u64);
+        }
         // This applies to a stream too, whose queue is not built from its index.
         if let Some(logged) = step.state.queue(id).and_then(QueueIndex::load_state)
             && let Some(load) = queue.load_state_mut()
@@ -233,6 +236,7 @@ impl ServedQueue {
             sums: QueueSums::of(&counts, &gauges, self.queue.flow),
             oldest_ms: has_ready.then(|| context.now_ms() - gauges.oldest_age_ms),
             has_notable_groups: gauges.groups.is_some_and(GroupStats::is_notable),
+            is_full: gauges.is_full,
             stream_lags: gauges
                 .stream
                 .map(|lags| [lags.consumer_lag, lags.stored_offset_lag]),

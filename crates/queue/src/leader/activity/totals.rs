@@ -21,6 +21,7 @@ pub(in crate::leader) struct IdleStats {
     /// For a stream, the lags of its slowest reader and of its lowest stored offset.
     pub(in crate::leader) stream_lags: Option<[u64; 2]>,
     pub(in crate::leader) has_notable_groups: bool,
+    pub(in crate::leader) is_full: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,7 @@ pub(in crate::leader) struct IdleTotals {
     /// The queues that have ready or unacked messages, by their number.
     by_length: BTreeSet<(u64, QueueId)>,
     paused: BTreeSet<QueueId>,
+    full: BTreeSet<QueueId>,
     with_parked: BTreeSet<QueueId>,
     with_dead_letters: BTreeSet<QueueId>,
     with_notable_groups: BTreeSet<QueueId>,
@@ -98,6 +100,9 @@ impl IdleTotals {
         }
         if stats.sums.paused > 0 {
             update_set(&mut self.paused, id, is_added);
+        }
+        if stats.is_full {
+            update_set(&mut self.full, id, is_added);
         }
         if stats.sums.parked > 0 {
             update_set(&mut self.with_parked, id, is_added);
@@ -209,7 +214,7 @@ impl QueueLeader {
                 let shortest = (QueueSelection::BACKLOG_MIN, QueueId(0));
                 let long = totals.by_length.range(shortest..).map(|(_, id)| id);
                 let all = long.chain(&totals.paused).chain(&totals.with_parked);
-                let all = all.chain(&totals.with_dead_letters);
+                let all = all.chain(&totals.with_dead_letters).chain(&totals.full);
                 all.chain(&totals.with_notable_groups).copied().collect()
             }
         };

@@ -2,7 +2,7 @@
 //! admission. The leader to which the batch was first sent may deliver them before their commit, and
 //! any other leader flags them as redelivered.
 //!
-//! Nobody waits for the entry of a batch that was delivered completely, so later batches may share it.
+//! No client waits for the entry of a batch that was delivered completely, so later batches may share it.
 //! That delay also bounds how many messages a failover repeats.
 
 use crate::format::entry::SHARED_BYTES_MIN;

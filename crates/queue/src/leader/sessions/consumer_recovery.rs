@@ -40,6 +40,11 @@ impl ConsumerRecovery {
         }
     }
 
+    /// Returns when the leader took over.
+    pub(in crate::leader) fn started_at(&self) -> Duration {
+        self.started_at
+    }
+
     pub(in crate::leader) fn is_complete(&self) -> bool {
         self.missing.is_empty()
     }

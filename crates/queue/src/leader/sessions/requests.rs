@@ -568,6 +568,10 @@ impl ServedQueue {
                 let groups = queue.blocked_groups(*count, context);
                 return Disposition::Now(QueueResponse::Groups(Box::new(groups)));
             }
+            QueueOperation::Unacked { count } => {
+                let messages = queue.oldest_unacked(*count, context.now_ms());
+                return Disposition::Now(QueueResponse::Unacked(messages));
+            }
             QueueOperation::Survey(request) => {
                 let survey = match (queue.settings().stream, request.scale) {
                     (Some(settings), _) => Some(survey_stream(request, settings, context)),

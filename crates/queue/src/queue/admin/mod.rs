@@ -6,3 +6,4 @@ pub(super) mod load;
 pub(super) mod progress;
 mod search;
 pub(super) mod survey;
+mod unacked;

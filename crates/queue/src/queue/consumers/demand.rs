@@ -22,7 +22,10 @@ impl Queue {
     /// leaves messages removes such consumers from the rotation.
     #[inline]
     pub(crate) fn is_saturated(&self) -> bool {
-        self.consumers.rotation.is_empty() && self.consumers.len() > 0 && self.ready.len() > 0
+        self.consumers.rotation.is_empty()
+            && self.consumers.len() > 0
+            && self.ready.len() > 0
+            && self.has_token()
     }
 
     /// Fetching behind a blocked group must not make the queue overflow.

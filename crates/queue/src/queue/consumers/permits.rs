@@ -187,8 +187,9 @@ impl Queue {
             // A round that included only some consumers would leave each to wait for its own.
             _ if has_holders => self.consumers.return_permits(context),
             Permits::Idle => {
+                let ready = self.within_rate(self.ready.len());
                 self.consumers
-                    .begin_round(self.ready.len(), now_ms + ANSWER_TIMEOUT_MS, context)
+                    .begin_round(ready, now_ms + ANSWER_TIMEOUT_MS, context);
             }
             Permits::Unneeded | Permits::Held { .. } | Permits::Spent | Permits::Requested => {
                 return false;
@@ -200,7 +201,7 @@ impl Queue {
     /// Whether there is a next message that lacks only a permit. For any other, permits would be
     /// offered, granted and returned without end.
     fn can_use_permits(&mut self, context: &mut impl QueueEnv) -> bool {
-        if self.awaits_horizon() || self.awaits_reservations() {
+        if !self.has_token() || self.awaits_horizon() || self.awaits_reservations() {
             return false;
         }
         if self.is_grouped() {

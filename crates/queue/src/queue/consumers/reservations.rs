@@ -168,7 +168,7 @@ impl Queue {
     /// Whether there is an unanswered request for each ready message or for the one that is arriving, or
     /// the next consumer must let an unanswered one go first.
     pub(in crate::queue) fn awaits_reservations(&mut self) -> bool {
-        self.consumers.unanswered.len() as u64 >= self.ready.len().max(1)
+        self.consumers.unanswered.len() as u64 >= self.within_rate(self.ready.len()).max(1)
             || self.consumers.next_would_overtake()
     }
 

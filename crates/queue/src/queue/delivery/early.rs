@@ -281,6 +281,8 @@ fn allows_early_delivery(settings: &QueueSettings) -> bool {
         default_prefetch: _,
         deduplication_header: _,
         exempt_bytes: _,
+        // An early delivery and its repeat each take a token.
+        delivery_rate: _,
     } = settings;
     let counts_deliveries = *quorum || delivery_limit.is_some() || retry.is_some();
     (!counts_deliveries || mutant!(QuorumDeliveredEarly))

@@ -288,8 +288,7 @@ impl Queue {
     fn next_horizon(&mut self, elapsed_ms: u64) -> DeliveryHorizon {
         let (ready, scale) = (self.ready.len(), self.settings.priority_scale());
         let average = (self.ready.bytes / ready.max(1)) as u32;
-        let base =
-            LEAD_MIN + self.unacked.min(UNACKED_LEAD_MAX) + self.consumers.capacity(average, ready);
+        let base = LEAD_MIN + self.unacked.min(UNACKED_LEAD_MAX) + self.capacity(average, ready);
         // With a TTL of 0, a delayed message that had to wait for the log would expire.
         let has_ttls = self.settings.message_ttl_ms.is_some() || self.expiry.message_ttl_end > 0;
         let Some(replicated) = &mut self.replicated else {

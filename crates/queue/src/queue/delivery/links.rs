@@ -5,7 +5,7 @@
 //!
 //! | A drain waits for | It does not wait for |
 //! |---|---|
-//! | A leader and its consumer recovery | A paused or restoring queue |
+//! | A leader and its consumer recovery | A paused or restoring queue, or the next token of its delivery rate |
 //! | Disk reads and the delivery horizon | The repair of a damaged message |
 //! | Byte credit | Its turn as single active consumer, or the end of a suspension |
 //! | The commit that frees a message group | A group whose message is unacked or delayed |
@@ -63,7 +63,7 @@ impl Queue {
     }
 
     fn supply(&self) -> Supply {
-        if self.paused || self.is_restoring() {
+        if self.paused || self.is_restoring() || !self.has_token() {
             Supply::Exhausted
         } else if self.is_busy() || self.is_behind {
             Supply::Pending

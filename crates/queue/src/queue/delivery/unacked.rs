@@ -26,6 +26,8 @@ pub(in crate::queue) struct UnackedSet {
     /// settled. The first entry is always unacked.
     ordered: VecDeque<(UnackedMessage, bool)>,
     gaps: usize,
+    /// Whether an entry of `ordered` may have been delivered before its predecessor.
+    has_mixed_ages: bool,
     out_of_order: BTreeMap<u64, UnackedMessage>,
 }
 
@@ -44,6 +46,8 @@ impl UnackedSet {
         );
         let last = self.ordered.back();
         if last.is_none_or(|(last, _)| last.position < message.position) {
+            self.has_mixed_ages = last
+                .is_some_and(|(last, _)| self.has_mixed_ages || message.since_ms < last.since_ms);
             self.ordered.push_back((message, true));
         } else {
             self.out_of_order.insert(message.position, message);
@@ -69,7 +73,23 @@ impl UnackedSet {
         Some(message)
     }
 
-    pub(in crate::queue) fn get_mut(&mut self, position: u64) -> Option<&mut UnackedMessage> {
+    /// Moves the delivery times of messages back. Returns the earliest resulting time.
+    pub(in crate::queue) fn backdate(
+        &mut self,
+        deliveries: impl Iterator<Item = (u64, u64)>,
+    ) -> Option<u64> {
+        let backdate = |(position, since_ms)| {
+            let message = self.get_mut(position)?;
+            message.since_ms = message.since_ms.min(since_ms);
+            Some(message.since_ms)
+        };
+        let earliest_ms = deliveries.filter_map(backdate).min()?;
+        let times = self.ordered.iter().map(|(message, _)| message.since_ms);
+        self.has_mixed_ages = !times.is_sorted();
+        Some(earliest_ms)
+    }
+
+    fn get_mut(&mut self, position: u64) -> Option<&mut UnackedMessage> {
         let at = self
             .ordered
             .binary_search_by_key(&position, |(message, _)| message.position);
@@ -102,6 +122,19 @@ impl UnackedSet {
         let ordered = self.ordered.front().map(|(message, _)| message.position);
         let others = self.out_of_order.keys().next().copied();
         ordered.into_iter().chain(others).min()
+    }
+
+    /// Offers the messages to `accept`, but may skip those that follow a refused one by their delivery
+    /// time and then by their position.
+    pub(in crate::queue) fn offer_oldest(&self, mut accept: impl FnMut(&UnackedMessage) -> bool) {
+        for (message, _) in self.ordered.iter().filter(|(_, is_unacked)| *is_unacked) {
+            if !accept(message) && !self.has_mixed_ages {
+                break;
+            }
+        }
+        for message in self.out_of_order.values() {
+            accept(message);
+        }
     }
 
     /// Returns all messages in unspecified order.

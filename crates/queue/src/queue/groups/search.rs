@@ -33,14 +33,15 @@ impl From<LookupMiss> for Obstacle {
 }
 
 impl Queue {
-    /// Delivers messages until no deliverable one or no consumer capacity is left.
+    /// Delivers messages until no deliverable one, token or consumer capacity is left.
     #[inline(never)]
     pub(in crate::queue) fn dispatch_grouped(&mut self, context: &mut impl QueueEnv) {
         // Statistics need these keys even if no consumer has capacity.
         if self.read_unread_keys(context).is_err() {
             return;
         }
-        while let Some(index) = self.consumers.next_receiver()
+        while self.has_token()
+            && let Some(index) = self.consumers.next_receiver()
             && let Some(info) = self.peek_deliverable(context)
             && let Some(index) = self.claim_receiver(index, &info, context)
             && self.take_grouped(&info)

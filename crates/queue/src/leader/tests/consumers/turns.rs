@@ -8,7 +8,7 @@ use crate::testing::plain;
 use warren_model::queue_settings::Overflow;
 use warren_model::{QueueSettings, Subscription};
 
-fn consume_shared(rig: &mut Rig, consumer: u32) {
+pub(super) fn consume_shared(rig: &mut Rig, consumer: u32) {
     let subscription = Subscription {
         needs_permits: true,
         ..prefetch(0)
@@ -31,7 +31,7 @@ fn rigs(settings: &QueueSettings) -> [Rig; 3] {
 }
 
 /// Answers for sessions that have room, the latest question first.
-fn answer_all(rig: &mut Rig) {
+pub(super) fn answer_all(rig: &mut Rig) {
     while let Some(event) = rig.other_events.pop() {
         if let ToSession::Offer { consumer, count } = event {
             rig.control(consumer, GrantPermits(count));
