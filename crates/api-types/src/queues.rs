@@ -86,6 +86,23 @@ pub struct BlockedGroup {
     pub count: u64,
 }
 
+/// A message that a client has received and not settled.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct UnackedMessage {
+    /// The time since its delivery.
+    pub age_ms: u64,
+    /// How often it has been delivered, including this time.
+    pub delivery_count: u32,
+    /// The size of its body. It may be an estimate if the queue's leader has changed since the delivery.
+    pub payload_bytes: u32,
+    /// The tag of the consumer that holds it. A message of a get or of a cancelled consumer has none.
+    pub consumer: Option<String>,
+    /// The connection that holds it, if the user may see that connection.
+    pub connection: Option<String>,
+    /// The user of that connection.
+    pub user: Option<String>,
+}
+
 /// Whether a queue's messages before a mark are finished.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SettledStatus {

@@ -69,14 +69,17 @@ impl Exposition {
     }
 
     /// Writes one series of a histogram family.
-    pub(crate) fn histogram(&mut self, name: &str, label: (&str, &str), latency: &Latency) {
+    pub(crate) fn histogram(&mut self, name: &str, labels: &[(&str, &str)], latency: &Latency) {
         let bucket = format!("{name}_bucket");
-        for (bound, count) in &latency.buckets {
-            self.sample(&bucket, &[label, ("le", &bound.to_string())], count);
+        let bounds = latency
+            .buckets
+            .iter()
+            .map(|(bound, count)| (bound.to_string(), *count));
+        for (bound, count) in bounds.chain([("+Inf".to_owned(), latency.count)]) {
+            self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), count);
         }
-        self.sample(&bucket, &[label, ("le", "+Inf")], latency.count);
-        self.sample(&format!("{name}_sum"), &[label], latency.sum);
-        self.sample(&format!("{name}_count"), &[label], latency.count);
+        self.sample(&format!("{name}_sum"), labels, latency.sum);
+        self.sample(&format!("{name}_count"), labels, latency.count);
     }
 }
 
@@ -127,7 +130,7 @@ mod tests {
             last: 7.0,
         };
         let mut times = Exposition::default();
-        times.histogram("t", ("group", "g"), &latency);
+        times.histogram("t", &[("group", "g")], &latency);
         assert_eq!(
             times.0,
             "t_bucket{group=\"g\",le=\"0.0005\"} 1\nt_bucket{group=\"g\",le=\"5\"} 2\nt_bucket{group=\"g\",le=\"+Inf\"} 3\nt_sum{group=\"g\"} 7.25\nt_count{group=\"g\"} 3\n"

@@ -100,7 +100,7 @@ CASES = {
     "message delete": Case(f"q --message-id none --yes {IN}"),
     "message consume": Case(f"q --until-empty {IN}"), "queue delayed": Case(f"q {IN}"), "stream peek": Case(f"s {IN}"),
     "stream tail": Case(f"s {IN}", first=(f"message publish --key s --payload x {IN}",)),
-    "queue groups": Case(f"q {IN}"), "queue await-settled": Case(f"q absent {IN}", DATA),
+    "queue groups": Case(f"q {IN}"), "queue unacked": Case(f"q {IN}"), "top": Case("--once"), "queue await-settled": Case(f"q absent {IN}", DATA),
     "stream declare": Case(f"s {IN}"), "stream delete": Case(f"q --yes {IN}", **NONE),
     "stream publishers": Case(), "stream consumers": Case(),
     "stream list": Case(), "stream show": Case(f"s {IN}"), "stream lag": Case(f"s {IN}"), "stream offsets": Case(f"s {IN}"), "stream truncate": Case(f"s --all --yes {IN}"),

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags",
+GETS = ["top", "whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags",
         "deprecated-features", "deprecated-features/used", "healthchecks/node", "healthchecks/node/node1", "definitions", "definitions/%2F", "all-configuration", "connections", "channels",
         "consumers", "consumers/%2F", "exchanges", "exchanges/%2F", "exchanges/%2F/amq.topic", "exchanges/%2F/amq.topic/bindings/source",
         "exchanges/%2F/amq.topic/bindings/destination", "queues", "queues/detailed", "queues/%2F", "bindings", "bindings/%2F", "vhosts", "vhosts/%2F", "vhosts/%2F/permissions",
@@ -19,7 +19,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
         "stream/connections", "stream/connections/%2F", "stream/publishers", "stream/publishers/%2F", "stream/publishers/%2F/ws", "stream/consumers", "stream/consumers/%2F",
-        "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "queues/%2F/w/groups", "queues/%2F/w/settled", "retained/%2F", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
+        "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "queues/%2F/w/groups", "queues/%2F/w/unacked", "queues/%2F/w/settled", "retained/%2F", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
         "federation-upstreams", "link-backlogs/%2F", "health/checks/links", "routing/history", "routing/observation", "routing/record/%2F", "exchanges/%2F/amq.topic/traffic",
         "session", "session/permissions/%2F", "history", "topology/%2F", "binding-summary/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
@@ -30,7 +30,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
 #: What is answered without a login, as in RabbitMQ.
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
 #: What says something of the node itself, in whatever state it is.
-OWN = {"whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
+OWN = {"top", "whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
        "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "cluster/verdict", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1",
        *(path for path in GETS if path.startswith(("stream/connections", "stream/publishers", "stream/consumers")))}
 
@@ -120,7 +120,7 @@ def test_who_may_not_change(cluster, method, path, body):
     for options in ({"user": None}, {"password": "wrong"}, {"user": "plain", "password": "p"}, {"user": "manager", "password": "p"}, {"user": "watcher", "password": "p"}):
         answer = cluster[1].ask(method, path, body, **options)
         # Who has no permissions in a virtual host does not learn that there is one.
-        hidden = options.get("user") in ("manager", "watcher") and answer.json["reason"] == "vhost '/' not found"
+        hidden = options.get("user") in ("manager", "watcher") and answer.json["reason"] in ("vhost '/' not found", "no change 1 in the routing history")
         assert answer.status == (404 if hidden else 401), (options, answer.status, answer.body)
 
 

@@ -262,6 +262,16 @@ def stalled_consumers(driver: Driver) -> None:
     driver.stall("q", 100, prefetch=0)
 
 
+@workload("Throttle consumers", "x-delivery-rate", "x-delivery-burst")
+def throttled_backlogs(driver: Driver) -> None:
+    """Consumers with room for everything must not make their queues cache the messages that wait for a token."""
+    driver.declare(*names(16), arguments={"x-delivery-rate": "1/m", "x-delivery-burst": 2}, bound_to="amq.fanout")
+    for name in names(16):
+        driver.stall(name, 1, prefetch=0)
+    driver.flood("amq.fanout", "")
+    assert driver.cluster.api(1).get("queues", "/", names(16)[0])["throttled"]
+
+
 @workload("Delayed messages", "Redelivery and retries", "x-delivery-delay", "x-delay", "x-delayed-*", may_block=True)
 def delayed_messages(driver: Driver) -> None:
     driver.declare("q")

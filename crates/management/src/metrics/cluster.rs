@@ -124,8 +124,8 @@ fn write_commit_latency(out: &mut Exposition, node: &Node) {
     let help = "Time from proposal to commit and apply. Group metadata: changes requested through this node, until every node with a lease has applied them. Group shards: entries of the shards that this node leads";
     out.family(name, "histogram", help);
     let (metadata, shards) = node.counters().commit_latency();
-    out.histogram(name, ("group", "metadata"), &metadata);
-    out.histogram(name, ("group", "shards"), &shards);
+    out.histogram(name, &[("group", "metadata")], &metadata);
+    out.histogram(name, &[("group", "shards")], &shards);
 }
 
 fn write_shard_replicas(out: &mut Exposition, node: &Node) {

@@ -30,6 +30,7 @@ mod stores;
 mod streams;
 mod telemetry;
 mod vhosts;
+mod waits;
 
 use crate::auth::access::Access;
 use crate::auth::scrapes::is_open_scrape;
@@ -58,6 +59,7 @@ pub(crate) async fn aggregated(State(node): NodeState, request: Request) -> Resp
         vhosts::write(&mut out, &node);
     }
     queues::write_totals(&mut out, &node.admin().local_queue_totals().await);
+    waits::write(&mut out, &node);
     stores::write(&mut out, &node).await;
     cluster::write(&mut out, &node);
     health::write(&mut out, &node);

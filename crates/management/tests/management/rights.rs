@@ -96,7 +96,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
         post queues/{vhost}/{queue}/messages/search, post queues/{vhost}/{queue}/messages/delete,
         post queues/{vhost}/{queue}/move, post queues/{vhost}/{queue}/return, get queues/{vhost}/{queue}/parked,
         get queues/{vhost}/{queue}/delayed, delete queues/{vhost}/{queue}/delayed/{id}, post queues/{vhost}/{queue}/delayed/purge,
-        get queues/{vhost}/{queue}/groups, get queues/{vhost}/{queue}/settled,
+        get queues/{vhost}/{queue}/groups, get queues/{vhost}/{queue}/unacked, get queues/{vhost}/{queue}/settled,
         get retained/{vhost}, post retained/{vhost}/delete,
         post queues/{vhost}/{queue}/consume, get streams/{vhost}/{queue}/messages,
         delete queues/{vhost}/{queue}/parked, post queues/{vhost}/{queue}/parked/return, post queues/{vhost}/{queue}/parked/move,

@@ -24,12 +24,12 @@ use tokio::time::{sleep, timeout};
 use warren_admission::Writer;
 use warren_model::metadata::{RecordMetadata, forbid_displacement};
 use warren_model::queue_settings::Overflow;
-use warren_model::{QueueRef, Refusal};
+use warren_model::{FeatureLevel, QueueRef, Refusal};
 use warren_node_core::auth::permissions::Access;
 use warren_node_core::auth::principal::Principal;
 use warren_node_core::cluster::wire::{
     BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequestKind,
-    QueueResponse,
+    QueueResponse, UnackedDelivery,
 };
 use warren_node_core::proposals::COMMAND_TIMEOUT;
 use warren_node_core::publish::PublishHandles;
@@ -59,6 +59,9 @@ pub enum QueueOperationError {
         "the queue's priorities or grouping changed during the operation; repeat it from the start for the remaining messages"
     )]
     Reordered,
+    /// The queue leader may not know the operation.
+    #[error("some nodes run an older release, which lacks this operation; upgrade them all")]
+    NeedsUpgrade,
     /// A target queue did not accept a message.
     #[error(
         "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
@@ -165,6 +168,26 @@ pub async fn blocked_groups(
         return Err(QueueOperationError::TimedOut);
     };
     Ok(blocked.groups)
+}
+
+/// Returns up to `count` of a queue's unacked messages, the oldest delivery first.
+///
+/// # Errors
+/// See [`QueueOperationError`].
+pub async fn unacked(
+    admin: &Admin,
+    queue: QueueRef,
+    count: u32,
+) -> Result<Vec<UnackedDelivery>, QueueOperationError> {
+    if admin.publish.cluster.level() < FeatureLevel::UNACKED_LIST {
+        return Err(QueueOperationError::NeedsUpgrade);
+    }
+    let QueueResponse::Unacked(messages) =
+        execute(&admin.publish, queue, QueueOperation::Unacked { count }).await?
+    else {
+        return Err(QueueOperationError::TimedOut);
+    };
+    Ok(messages)
 }
 
 /// The position of a [`QueueBrowser`], from which a later request can resume.

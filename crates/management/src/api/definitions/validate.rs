@@ -103,8 +103,8 @@ async fn build_scratch_table(
     table
 }
 
-/// Records the queues whose message groups would not take effect. Applying an import does
-/// not check that.
+/// Records the queues whose message groups or delivery rate would not take effect. Applying an
+/// import does not check that.
 pub(super) async fn check_grouping(
     node: &Node,
     definitions: &Definitions,
@@ -119,10 +119,14 @@ pub(super) async fn check_grouping(
         tokio::task::yield_now().await;
         let table = node.metadata().table().read();
         for definition in chunk {
-            if let Definition::Queue(queue) = definition
-                && !was_ignored(queue)
-                && let Err(refusal) = table.check_queue_grouping(queue)
-            {
+            let Definition::Queue(queue) = definition else {
+                continue;
+            };
+            let grouping = table.check_queue_grouping(queue).err();
+            let rate = table.check_delivery_rate(queue).err();
+            let refusal = (grouping.filter(|_| !was_ignored(queue)))
+                .or(rate.filter(|_| !definitions.is_native_export));
+            if let Some(refusal) = refusal {
                 refusals.add_definition(definition, &refusal);
             }
         }

@@ -193,7 +193,7 @@ impl LocalClient {
     }
 
     /// Fetches the next messages, which must be settled later, in one round trip to the queue's leader.
-    /// Returns none only if the queue is empty. After [`Self::open_lossless`] there may be up to `count`
+    /// Returns none only if the queue is empty or throttled. After [`Self::open_lossless`] there may be up to `count`
     /// small ones, and otherwise there is at most one.
     pub(crate) async fn get(
         &mut self,

@@ -6,10 +6,11 @@
 //! because the client may never have seen them.
 //!
 //! Each response has a *receipt*, with which the same user continues the session on the same node. A
-//! receipt works once, so a repeated request cannot acknowledge messages that nobody has seen.
+//! receipt works once, so a repeated request cannot acknowledge messages that no client has seen.
 
 use super::amqp::{FetchedMessage, LocalClient, SettleMode};
 use super::page::COUNT_MAX;
+use super::room::counts_of;
 use super::scan::find_queue;
 use super::transfer::exact_fields;
 use super::{fetch, message_json, optional_u64};
@@ -27,7 +28,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
-use warren_node::ApiSession;
+use warren_model::QueueRef;
+use warren_node::{ApiSession, Node};
 
 /// A session ends after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,7 +67,7 @@ pub(crate) async fn consume(
     PathParams((vhost, queue)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    find_queue(&node, &login, &vhost, &queue, false).await?;
+    let found = find_queue(&node, &login, &vhost, &queue, false).await?;
     let number = |key| optional_u64(&body, key).map(Option::unwrap_or_default);
     let (acknowledged, count) = (number("acknowledge")?, number("count")?);
     let prefetch = optional_u64(&body, "prefetch")?.unwrap_or(COUNT_MAX.into());
@@ -104,9 +106,32 @@ pub(crate) async fn consume(
     let format = |fetched| importable_row(fetched, &key);
     let (rows, _memory) = fetch(session.client()?, &key.queue, count, &node, format).await?;
     session.unacknowledged += rows.len() as u64;
-    let mut response = json!({"receipt": idle.keep(key, session)});
+    let mut response = json!({});
+    if count > 0
+        && rows.is_empty()
+        && let Some(delay_ms) = token_delay_ms(&node, found).await
+    {
+        response["retry_after_ms"] = delay_ms.into();
+    }
+    response["receipt"] = idle.keep(key, session).into();
     response["messages"] = rows.into();
     Ok(Json(response))
+}
+
+/// Returns the longest wait for the next token, if a get may have found no message for lack of one.
+async fn token_delay_ms(node: &Node, queue: QueueRef) -> Option<u64> {
+    let rate = {
+        let table = node.metadata().table().read();
+        table
+            .queue_settings(&table.queue_by_id(queue.id)?)
+            .delivery_rate?
+    };
+    let has_more = counts_of(node, queue).await.is_none_or(|(counts, gauges)| {
+        // The token may have arrived since the get.
+        let may_be_blocked = gauges.paused || gauges.groups.is_some() || gauges.restore.is_some();
+        gauges.is_throttled || (counts.ready > 0 && !may_be_blocked)
+    });
+    has_more.then(|| rate.interval_ms())
 }
 
 /// Formats a message so that an import can restore it, because the row may become its only copy.

@@ -13,6 +13,7 @@ pub(crate) mod browse;
 mod consume;
 mod delayed;
 pub(crate) mod groups;
+mod holders;
 mod page;
 mod retained;
 mod room;
@@ -23,6 +24,7 @@ mod selection;
 mod settled;
 mod stream;
 pub(crate) mod transfer;
+mod unacked;
 
 use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
 use crate::api::topology::queues;

@@ -3,6 +3,7 @@
 use super::browse::SetAction;
 use super::{
     browse, consume, delayed, groups, retained, room, scan, schemas, settled, stream, transfer,
+    unacked,
 };
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
@@ -10,7 +11,7 @@ use crate::route::ResponseKind::{Array, Done, One};
 use crate::route::query::Query;
 use crate::route::schema::{count, range, typed};
 use crate::route::{Budget, Route, delete, get, post, put};
-use warren_api_types::queues::{BlockedGroup, BulkResult, SettledStatus};
+use warren_api_types::queues::{BlockedGroup, BulkResult, SettledStatus, UnackedMessage};
 use warren_queue::protocol::MessageSet;
 
 const FROM: Query = Query::text(
@@ -116,6 +117,10 @@ pub(crate) fn routes() -> Vec<Route> {
             .with(SetAction::CancelDelayed),
         get("/api/queues/{vhost}/{queue}/groups", groups::list, Vhost, Linearizable)
             .describe("List the 100 blocked message groups with the most waiting messages", Array(typed::<BlockedGroup>))
+            .budget(Budget::Session),
+        get("/api/queues/{vhost}/{queue}/unacked", unacked::list, Vhost, Linearizable)
+            .describe("List the unacknowledged messages with their holders, oldest first", Array(typed::<UnackedMessage>))
+            .query([Query::new("count", || range(1, 1000), "Maximum number of messages; default 100")])
             .budget(Budget::Session),
         get("/api/queues/{vhost}/{queue}/settled", settled::get, Vhost, Linearizable)
             .describe("Check whether the messages before a mark are finished", One(typed::<SettledStatus>))

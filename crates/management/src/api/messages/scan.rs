@@ -40,6 +40,7 @@ impl From<QueueOperationError> for Error {
             }
             QueueOperationError::TargetFull => room::target_full(&error.to_string()),
             QueueOperationError::TimedOut
+            | QueueOperationError::NeedsUpgrade
             | QueueOperationError::Recovered
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }

@@ -95,6 +95,7 @@ pub(crate) fn consumed() -> Schema {
     object()
         .field("messages", array(message))
         .explained("receipt", text(), "Continues the session once, on this node, within 30 s")
+        .explained("retry_after_ms", integer(), "Set if messages are ready, but the queue's delivery rate allowed none")
         .required("messages")
         .named("Consumed")
 }

@@ -7,6 +7,7 @@
 use std::sync::LazyLock;
 use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::QueueSettings;
+use warren_model::delivery_rate::DeliveryRate;
 use warren_model::mqtt::queues::{ENDS_WITH_MEMBERS_ARGUMENT, EXPIRY_REQUESTED_ARGUMENT};
 use warren_routing::{
     ARGUMENT_ALIASES, DELAYED, DELAYED_ALIAS, DELAYED_TYPE, FEDERATION_UPSTREAM, GroupByError,
@@ -108,6 +109,7 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
     let arguments = FieldTable::parse(raw).unwrap_or_default();
     let is_stream = text(arguments, "x-queue-type") == Some(STREAM.as_bytes());
     let lacks_deduplication = settings.is_some_and(|all| all.deduplication.is_none());
+    let lacks_rate = settings.is_some_and(|all| all.delivery_rate.is_none());
     let lacks_retries = settings.is_some_and(|all| all.retry.is_none());
     let lacks_dead_letters = settings.is_some_and(|all| all.dead_letters.is_none());
     let lacks_limit = settings.is_some_and(|all| all.length_max.or(all.bytes_max).is_none());
@@ -131,6 +133,14 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
                 Some(Cause::Other("It cannot be combined with 'x-max-priority'."))
             }
         },
+        DeliveryRate::ARGUMENT if DeliveryRate::from_value(&value).is_none() => unsupported,
+        DeliveryRate::BURST_ARGUMENT if DeliveryRate::burst_from_value(&value).is_none() => {
+            unsupported
+        }
+        DeliveryRate::ARGUMENT if lacks_rate => Some(Cause::Other(
+            "It takes effect once all nodes run this release.",
+        )),
+        DeliveryRate::BURST_ARGUMENT if lacks_rate => Some(Cause::Needs(DeliveryRate::ARGUMENT)),
         DEDUPLICATION if !matches!(value, Value::Bool(_)) => unsupported,
         "x-cache-size" | "x-cache-ttl" if value.as_integer().is_none_or(|n| n <= 0) => unsupported,
         "x-deduplicate-by" if !matches!(value, Value::LongStr([_, ..])) => unsupported,

@@ -73,6 +73,7 @@ pub(crate) fn put_details(
         fields.put("messages_ungrouped", || groups.ungrouped);
     }
     fields.put("paused", || details.paused);
+    fields.put("throttled", || details.is_throttled);
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || details.consumer_capacity());
     }

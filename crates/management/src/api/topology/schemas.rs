@@ -53,6 +53,7 @@ pub(crate) fn queue() -> Schema {
         .explained("messages_waiting_for_group", integer(), "Scanned messages that wait behind the first of their group")
         .explained("messages_ungrouped", integer(), "Messages that the current leader has delivered without a group key")
         .explained("paused", boolean(), "Whether an operator has paused deliveries")
+        .explained("throttled", boolean(), "Whether the delivery rate holds ready messages back")
         .explained("rules", array(setting), "The effective settings, each with its source")
         .named("Queue")
 }

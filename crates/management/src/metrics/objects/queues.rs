@@ -4,7 +4,8 @@ use super::queue_choice;
 use super::report::{Report, Section};
 use super::request::Family::{
     self, ChannelQueueExchangeMetrics, QueueCoarseMetrics, QueueConsumerCount,
-    QueueDeliveryMetrics, QueueExchangeMetrics, QueueMetrics, StreamConsumerMetrics,
+    QueueDeliveryMetrics, QueueExchangeMetrics, QueueMetrics, QueueWaitMetrics,
+    StreamConsumerMetrics,
 };
 use super::slot::ScrapeSlot;
 use crate::error::Error;
@@ -87,7 +88,7 @@ pub(super) async fn add(
     node: &Arc<Node>,
     slot: &ScrapeSlot,
 ) -> Result<(), Error> {
-    if !report.scrape.wants_any(&Family::OF_QUEUES) {
+    if !report.scrape.wants_any(&Family::OF_QUEUES) && !report.scrape.wants(QueueWaitMetrics) {
         return Ok(());
     }
     let choice = queue_choice::choose(node.clone(), report.scrape.clone(), slot.clone()).await?;
@@ -101,6 +102,10 @@ pub(super) async fn add(
     }));
     add_discards(report, &queues);
     add_info(report, &queues);
+    if report.scrape.wants(QueueWaitMetrics) {
+        let waits = |queue: Queue| Some((queue.vhost, queue.name, queue.gauges.waits?));
+        report.waits = Some(queues.into_iter().filter_map(waits).collect());
+    }
     Ok(())
 }
 

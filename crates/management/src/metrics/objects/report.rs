@@ -3,8 +3,9 @@
 
 use super::request::{Family, Scrape};
 use crate::exposition::{Exposition, Labels};
-use crate::metrics::metric_type;
+use crate::metrics::{metric_type, waits};
 use std::sync::Arc;
+use warren_queue::WaitTimes;
 
 /// Maximum number of samples in one chunk of the response.
 const SAMPLES_PER_CHUNK: usize = 256;
@@ -16,6 +17,8 @@ pub(super) struct Report {
     pub(super) head: Exposition,
     /// The number of objects over the limit.
     pub(super) left_out: usize,
+    /// If requested, the virtual host, name and histogram of each open queue that has delivered.
+    pub(super) waits: Option<Vec<(String, String, WaitTimes)>>,
     columns: Vec<Column>,
 }
 
@@ -40,6 +43,7 @@ impl Report {
             scrape: Arc::new(scrape),
             head: Exposition::default(),
             left_out: 0,
+            waits: None,
             columns: Vec::new(),
         }
     }
@@ -72,11 +76,30 @@ impl Report {
         let help = "Objects omitted because of http.metrics_objects_max";
         self.head
             .gauge("warren_metrics_objects_left_out", help, self.left_out);
+        // The family's header ends the head, and its series follow.
+        let name = self.scrape.metric_name(waits::NAME);
+        if self.waits.is_some() {
+            self.head.family(&name, "histogram", waits::HELP);
+        }
+        let histograms = self
+            .waits
+            .into_iter()
+            .flatten()
+            .map(move |(vhost, queue, times)| {
+                let (mut out, labels) = (
+                    Exposition::default(),
+                    [("vhost", &*vhost), ("queue", &queue)],
+                );
+                out.histogram(&name, &labels, &waits::in_seconds(&times));
+                out.into_text()
+            });
         let columns = self.columns.into_iter().flat_map(|column| {
             let starts = (0..column.values.len().max(1)).step_by(SAMPLES_PER_CHUNK);
             starts.map(move |start| column.chunk(start))
         });
-        std::iter::once(self.head.into_text()).chain(columns)
+        std::iter::once(self.head.into_text())
+            .chain(histograms)
+            .chain(columns)
     }
 }
 

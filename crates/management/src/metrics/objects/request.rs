@@ -31,13 +31,14 @@ pub(super) enum Family {
     QueueDeliveryMetrics,
     QueueExchangeMetrics,
     QueueMetrics,
+    QueueWaitMetrics,
     RaMetrics,
     StreamConsumerMetrics,
     VhostStatus,
 }
 
 impl Family {
-    /// The families that have a series for each queue.
+    /// The families that have a series for each queue, on both routes.
     pub(super) const OF_QUEUES: [Self; 7] = [
         Self::ChannelQueueExchangeMetrics,
         Self::QueueCoarseMetrics,

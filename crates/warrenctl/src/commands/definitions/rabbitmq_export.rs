@@ -5,7 +5,9 @@ use serde_json::Value;
 
 /// Queue settings that only Warren supports. They are policy keys, or queue arguments when prefixed
 /// with `x-`.
-const WARREN_ONLY_KEYS: [&str; 4] = [
+const WARREN_ONLY_KEYS: [&str; 6] = [
+    "delivery-rate",
+    "delivery-burst",
     "expiry",
     "delayed-retry-multiplier",
     "deduplicate-by",

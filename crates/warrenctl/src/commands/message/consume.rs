@@ -47,7 +47,7 @@ pub struct Consume {
     /// Stop after DURATION.
     #[arg(long, value_name = "DURATION", value_parser = units::interval)]
     duration: Option<Duration>,
-    /// Stop when the queue has no message to deliver.
+    /// Stop when the queue has no message to deliver; its delivery rate only slows the command.
     #[arg(long)]
     until_empty: bool,
 }
@@ -98,7 +98,9 @@ fn consume(
                 continue;
             }
         };
-        if messages.is_empty() && options.until_empty {
+        if let Some(delay) = session.retry_after {
+            std::thread::sleep(delay.min(POLL_INTERVAL));
+        } else if messages.is_empty() && options.until_empty {
             break;
         } else if messages.is_empty() {
             std::thread::sleep(POLL_INTERVAL);

@@ -87,6 +87,8 @@ pub(super) struct Session {
     pub(super) prefetch: u64,
     pub(super) printed: u64,
     pub(super) acknowledged: u64,
+    /// Set if the last request got no message only because of the queue's delivery rate.
+    pub(super) retry_after: Option<Duration>,
     requested_at: Instant,
 }
 
@@ -94,6 +96,7 @@ pub(super) struct Session {
 struct Response {
     receipt: Option<String>,
     messages: Vec<Value>,
+    retry_after_ms: Option<u64>,
 }
 
 impl Session {
@@ -105,6 +108,7 @@ impl Session {
             prefetch,
             printed: 0,
             acknowledged: 0,
+            retry_after: None,
             requested_at: Instant::now(),
         }
     }
@@ -149,6 +153,7 @@ impl Session {
         };
         let response = self.send_to_session(&request)?;
         (self.receipt, self.acknowledged) = (response.receipt, self.printed);
+        self.retry_after = response.retry_after_ms.map(Duration::from_millis);
         self.requested_at = Instant::now();
         Ok(response.messages)
     }
