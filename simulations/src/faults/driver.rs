@@ -278,7 +278,10 @@ impl FaultDriver {
                     self.start(node, sim, cluster);
                 }
             }
-            FaultKind::Jump => cluster.send_command(node, NodeCommand::Jump(fault.jump_size())),
+            FaultKind::Jump => {
+                oracle.state().clock_jumps += fault.jump_size();
+                cluster.send_command(node, NodeCommand::Jump(fault.jump_size()));
+            }
             FaultKind::Lag => {
                 cluster.slow_down(Some(sim.lookup(node_name(node))));
                 lag::propose_large_entry(&fault, cluster, oracle);

@@ -14,6 +14,7 @@ mod consumer_groups;
 mod deadlines;
 mod deduplication;
 mod deletions;
+mod delivery_rate;
 pub(crate) mod discards;
 mod flows;
 mod inspections;
@@ -55,6 +56,7 @@ pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub(crate) use deduplication::Deduplication;
 pub(crate) use deletions::Deletions;
+pub(crate) use delivery_rate::DeliveryRates;
 pub(crate) use flows::{Flow, Promise};
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub(crate) use message_groups::MessageGroups;
@@ -89,7 +91,7 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 62] = [
+pub const ALL: [(&str, &str); 63] = [
     (
         BindingCounts::NAME,
         "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
@@ -201,6 +203,10 @@ pub const ALL: [(&str, &str); 62] = [
     (
         RetryLoops::NAME,
         "a loop of dead letters loses no message, and holds each once after only restarts, leader transfers and stops of all nodes",
+    ),
+    (
+        DeliveryRates::NAME,
+        "across failovers, a queue delivers no more than its rate and burst allow; in steady state it reaches 95 % of the rate and lists the unacked messages that its client holds, which is reported with the queue rules",
     ),
     (
         MessageGroups::NAME,

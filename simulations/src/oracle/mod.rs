@@ -97,6 +97,8 @@ pub(crate) struct OracleState {
     pub(crate) moves: Moves,
     pub(crate) overload: Overload,
     pub(crate) retry_loops: RetryLoops,
+    /// The sum of the forward jumps of all monotonic clocks.
+    pub(crate) clock_jumps: Duration,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
     /// Whether the shared queues have been drained.
@@ -184,6 +186,7 @@ impl Oracle {
             moves: Moves::default(),
             overload: Overload::default(),
             retry_loops: RetryLoops::default(),
+            clock_jumps: Duration::ZERO,
             served: BTreeSet::new(),
             drained: false,
             private_queues: BTreeSet::new(),

@@ -111,6 +111,8 @@ pub enum Workload {
     RetryLoop,
     /// Publishes to a private queue with and without confirms, and acknowledges its messages late.
     Unconfirmed,
+    /// Takes the messages of a private queue that has a delivery rate, and lists those that it holds.
+    Throttle,
     /// Saturates the publish rate of a private virtual host from all nodes.
     Quota,
     /// Exhausts the memory or disks of small nodes with one feature after another.
@@ -121,7 +123,7 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads that can run beside any other, and under faults.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -155,6 +157,7 @@ impl Workload {
         Self::StompClient,
         Self::RetryLoop,
         Self::Unconfirmed,
+        Self::Throttle,
     ];
 
     /// Returns the name used in output.
@@ -194,6 +197,7 @@ impl Workload {
             Self::StompClient => "stomp",
             Self::RetryLoop => "retry-loop",
             Self::Unconfirmed => "unconfirmed",
+            Self::Throttle => "throttle",
             Self::Quota => "quota",
             Self::Hoarder => "hoarder",
             Self::Modest(_) => "modest",
@@ -312,6 +316,7 @@ impl WorkloadContext {
             Workload::DeadLetter => queues::dead_letter::run(&mut self).await,
             Workload::RetryLoop => queues::retry_loop::run(&mut self).await,
             Workload::Unconfirmed => unconfirmed::run(&mut self).await,
+            Workload::Throttle => queues::throttle::run(&mut self).await,
             Workload::Detach => queues::detach::run(&mut self).await,
             Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,

@@ -18,6 +18,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: queues,
     },
     Scenario {
+        name: "delivery-rate",
+        description: "clients empty the buckets of throttled queues, whose leaders change until a steady end",
+        reaches: &[Subject::Case(Case::LeaderChange)],
+        seconds: 14,
+        script: delivery_rate,
+    },
+    Scenario {
         name: "crowded-backups",
         description: "backups retry beside the copies that crashed coordinators have left on the sources",
         reaches: &[Subject::Case(Case::CrowdedSource)],
@@ -272,6 +279,15 @@ fn silent_broker(options: &mut Options) {
     options.habits.disconnect_probability = 0.0;
     // A case counts only after a fault, and this one is harmless.
     add_fault(options, FaultKind::Move, 0, 0..1);
+}
+
+fn delivery_rate(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 3);
+    options.workloads = vec![Workload::Throttle; 4];
+    options.habits.disconnect_probability = 0.0;
+    replace_leaders(options);
+    // The lower bound holds only in steady state, and on a queue that has lost no client.
+    options.time_after_recovery = Duration::from_secs(12);
 }
 
 fn planned_operations(options: &mut Options) {

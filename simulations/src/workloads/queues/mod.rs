@@ -13,4 +13,5 @@ mod redeclare;
 pub(super) mod retry_loop;
 pub(super) mod select;
 pub(super) mod subscribe;
+pub(super) mod throttle;
 pub(super) mod update;
