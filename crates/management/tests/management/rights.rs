@@ -40,7 +40,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
         get connections/{name}, get connections/{name}/channels, get connections/{name}/sessions, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
         get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node},
-        get health/checks/links,
+        get health/checks/links, get top,
         get ring/preview/drain/{node}, get ring/preview/revive/{node}, get ring/preview/rebalance",
     ),
     // The status of links.
@@ -147,7 +147,7 @@ const RIGHTS: [([&str; 4], &str); 12] = [
     ),
 ];
 /// The index of the public routes in [`RIGHTS`].
-const PUBLIC_GROUP: usize = 9;
+const PUBLIC_GROUP: usize = RIGHTS.len() - 1;
 
 /// Creates the objects in both virtual hosts, and a user for requests to refer to.
 async fn prepare(guest: &Api) {
