@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import http.server
 import socket
-import ssl
-import threading
 import time
 from pathlib import Path
-from typing import Any, Iterator
 
 import pytest
 
@@ -16,101 +12,7 @@ from amqp import Connection
 from launcher import Node
 from own import Authority, OwnCluster, own_cluster
 from targets import HOST, eventually, from_environment
-
-
-def fields(data: bytes) -> Iterator[tuple[int, Any]]:
-    """The fields of a protobuf message: numbers as such, the rest as bytes."""
-    at = 0
-
-    def number() -> int:
-        nonlocal at
-        value = shift = 0
-        while True:
-            octet = data[at]
-            at += 1
-            value |= (octet & 127) << shift
-            shift += 7
-            if octet < 128:
-                return value
-
-    while at < len(data):
-        key = number()
-        kind = key & 7
-        if kind == 0:
-            yield key >> 3, number()
-            continue
-        size = {1: 8, 5: 4}.get(kind) or number()
-        yield key >> 3, data[at:at + size]
-        at += size
-
-
-def one(data: bytes, field: int) -> Any:
-    return next((value for number, value in fields(data) if number == field), b"")
-
-
-def every(data: bytes, field: int) -> list[Any]:
-    return [value for number, value in fields(data) if number == field]
-
-
-def attributes(data: bytes, field: int) -> dict[str, Any]:
-    """KeyValue lists: texts as text, numbers as such."""
-    found = {}
-    for pair in every(data, field):
-        ((number, value),) = fields(one(pair, 2))
-        found[one(pair, 1).decode()] = value.decode() if number == 1 else value
-    return found
-
-
-class Collector:
-    """Takes what is posted to it, as the OpenTelemetry protocol says."""
-
-    def __init__(self, port: int = 0, status: int = 200, certificate: Path | None = None) -> None:
-        self.requests: list[tuple[str, str]] = []
-        self.spans: list[dict[str, Any]] = []
-        self.status = status
-        collector = self
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_POST(self):
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                collector.requests.append((self.path, self.headers["Content-Type"]))
-                if collector.status == 200:
-                    collector.take(body)
-                self.send_response(collector.status)
-                self.send_header("Content-Length", "0")
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        self.server = http.server.ThreadingHTTPServer((HOST, port), Handler)
-        if certificate:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(certificate.with_suffix(".pem"), certificate.with_suffix(".key"))
-            self.server.socket = context.wrap_socket(self.server.socket, server_side=True)
-        self.port = self.server.server_address[1]
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-
-    def take(self, body: bytes) -> None:
-        for of_resource in every(body, 1):
-            resource = attributes(one(of_resource, 1), 1)
-            for scope in every(of_resource, 2):
-                for span in every(scope, 2):
-                    begun, ended = (int.from_bytes(one(span, field), "little") for field in (7, 8))
-                    self.spans.append({
-                        "trace": one(span, 1), "id": one(span, 2), "parent": one(span, 4), "name": one(span, 5).decode(), "seconds": (ended - begun) / 1e9,
-                        "begun": begun / 1e9, "resource": resource, **attributes(span, 9),
-                    })
-
-    def find(self, name: str, **wanted: Any) -> dict[str, Any]:
-        def found():
-            return next((s for s in list(self.spans) if s["name"] == name and all(s.get(key.replace("__", ".")) == value for key, value in wanted.items())), None)
-
-        return eventually(found, 10, f"a span {name} with {wanted}")
-
-    def close(self) -> None:
-        self.server.shutdown()
-        self.server.server_close()
+from trace_collector import Collector
 
 
 def configured(folder, port: int, ca: Path | None = None) -> OwnCluster:
@@ -145,7 +47,7 @@ def test_requests_and_what_they_change(cluster, collector):
     """A request of the HTTP API is a span, the change that it makes one below it; both say what came of it, and where they are from."""
     begun = time.time()
     cluster.api(1).put("queues", "/", "traced", body={"durable": True})
-    request = collector.find("http.request", url__path="/api/queues/%2F/traced")
+    request = collector.find("PUT /api/queues/{vhost}/{queue}", url__path="/api/queues/%2F/traced")
     assert (request["http.request.method"], request["http.route"], request["http.response.status_code"]) == ("PUT", "/api/queues/{vhost}/{queue}", 201)
     change = collector.find("metadata.change", object="traced")
     assert (change["action"], change["vhost"], change["outcome"]) == ("queue.declare", "/", "ok")
@@ -163,7 +65,7 @@ def test_standard_variables_override_defaults(tmp_path, collector):
         with Node(tmp_path / name, config, environment=variables | switch) as node:
             node.api().put("vhosts", name)
             if not switch:
-                resource = collector.find("http.request", url__path="/api/vhosts/enabled")["resource"]
+                resource = collector.find("PUT /api/vhosts/{vhost}", url__path="/api/vhosts/enabled")["resource"]
     assert (resource["service.name"], resource["service.instance.id"], resource["warren.cluster"]) == ("broker", "pod-0", "warren")
     assert "/api/vhosts/disabled" not in [span.get("url.path") for span in collector.spans]
 
@@ -181,14 +83,14 @@ def test_connections(cluster, collector):
     assert (span["vhost"], span["reason"]) == ("/", "closed") and span["peer"].startswith(HOST)
     change = collector.find("metadata.change", object="by-amqp", action="queue.delete")
     assert change["parent"] == b"" and change["trace"] != span["trace"]
-    assert {s["name"] for s in collector.spans} <= {"http.request", "metadata.change", "amqp.connection"}
+    assert {s["name"] for s in collector.spans if "http.request.method" not in s} <= {"metadata.change", "amqp.connection"}
     assert len([s for s in collector.spans if s.get("object") == "by-amqp"]) == 2
 
 
 def test_refused_requests(cluster, collector):
     with pytest.raises(Exception, match="401"):
         cluster.api(1, "guest", "wrong-and-secret").get("queues", "/", "no-such")
-    assert collector.find("http.request", url__path="/api/queues/%2F/no-such")["http.response.status_code"] == 401
+    assert collector.find("GET /api/queues/{vhost}/{queue}", url__path="/api/queues/%2F/no-such")["http.response.status_code"] == 401
     with pytest.raises(Exception, match="400"):
         cluster.api(1).put("queues", "/", "traced", body={"durable": False})
     assert collector.find("metadata.change", object="traced", outcome="refused")

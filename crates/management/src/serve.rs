@@ -12,12 +12,12 @@ use crate::router::Routes;
 use crate::server::path_prefix::{self, Prefixed};
 use crate::server::shortage::SOCKETS;
 use crate::server::slot::{ConnectionSlot, ConnectionSlots};
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::Uri;
-use axum::http::uri::PathAndQuery;
+use axum::http::uri::{PathAndQuery, Scheme};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::{Extension, Router};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -51,7 +51,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a node's API on `listener`. Dropping the future closes all connections.
 pub async fn serve(node: Arc<Node>, listener: TcpListener) {
-    serve_with(node, listener, Routes::All, |stream, peer| {
+    serve_with(node, listener, Routes::All, Scheme::HTTP, |stream, peer| {
         std::future::ready(Some((stream, peer)))
     })
     .await;
@@ -64,6 +64,7 @@ pub async fn serve_with<S, F>(
     node: Arc<Node>,
     listener: TcpListener,
     routes: Routes,
+    scheme: Scheme,
     handshake: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -75,7 +76,7 @@ pub async fn serve_with<S, F>(
     recorder.spawn(async move { recorded.admin().record_history().await });
     let sockets = node.sockets().clone();
     let prefix: Arc<str> = node.settings().http_path_prefix.as_str().into();
-    let api = routes.router(node);
+    let api = routes.router(node).layer(Extension(scheme));
     let slots = ConnectionSlots::new(CONNECTIONS_MAX, LOGINS_MAX);
     let mut connections = JoinSet::new();
     loop {

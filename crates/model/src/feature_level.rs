@@ -46,6 +46,8 @@ impl FeatureLevel {
     pub const BATCHED_GETS: FeatureLevel = FeatureLevel(12);
     /// A classic queue may deliver a message that was published without confirms before its commit.
     pub const EARLY_DELIVERY: FeatureLevel = FeatureLevel(12);
+    /// A record may have the mark with which its queue exports spans.
+    pub const MESSAGE_SPANS: FeatureLevel = FeatureLevel(12);
     /// Queues can have a delivery rate.
     pub const DELIVERY_RATE: FeatureLevel = FeatureLevel(12);
     /// A queue's statistics say whether it is throttled or full, and count its refused publishes.

@@ -30,6 +30,7 @@ pub mod mutant;
 pub mod native_framing;
 pub mod queue_settings;
 pub mod redact;
+pub mod spans;
 pub mod stomp;
 pub mod stream;
 mod table;

@@ -10,6 +10,7 @@
 //! From feature level 9, a fourth field holds the [`DeliveryCounts`]: `failures (4) returns (4)`.
 //! From level 11, the highest bit of `present` has no field; see [`forbid_displacement`].
 //! From level 12, a fifth field holds the [`OrderStamp`]: `number (8) time (8)`.
+//! From level 12, the second highest bit has no field either; see [`has_spans`].
 
 use crate::message::{FLAGS_AT, Message, RECORD_HEADER, extension, insert_extension};
 use warren_amqp091::{Properties, Table, Value, priority_and_expiration};
@@ -20,6 +21,8 @@ pub const EXCHANGE_DELAY: &str = "x-delay";
 pub const DELIVERY_DELAY: &str = "x-delivery-delay";
 /// The bit of `present` that [`forbid_displacement`] sets.
 const NO_DISPLACEMENT: u8 = 1 << 7;
+/// The bit of `present` that [`has_spans`] reads.
+const SPANS: u8 = 1 << 6;
 
 /// The flags of a record. Releases before feature level 3 ignore them and never set them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -121,6 +124,8 @@ pub struct RecordMetadata {
     pub ttl_ms: Option<u64>,
     /// How long after its arrival the message becomes ready.
     pub delay_ms: u64,
+    /// See [`has_spans`].
+    pub has_spans: bool,
 }
 
 /// The earlier deliveries of a message. Only a queue writes them, into a dead letter or into the copy
@@ -240,6 +245,7 @@ impl RecordMetadata {
             priority: field(0, 1).map(|bytes| bytes[0]),
             ttl_ms: field(1, 8).and_then(time),
             delay_ms: field(2, 8).and_then(time).unwrap_or(0),
+            has_spans: present & SPANS != 0,
             ..Self::default()
         }
     }
@@ -263,10 +269,10 @@ impl RecordMetadata {
         headers.get(header).map(|value| delay_ms(&value))
     }
 
-    /// Whether there is a priority, TTL or delay to store in a header extension.
+    /// Whether there is a priority, TTL, delay or mark to store in a header extension.
     #[inline]
     pub fn needs_extension(&self) -> bool {
-        self.priority.is_some() || self.ttl_ms.is_some() || self.delay_ms > 0
+        self.priority.is_some() || self.ttl_ms.is_some() || self.delay_ms > 0 || self.has_spans
     }
 
     /// Writes the header extension into the record at `start`, which must be the last in `block`.
@@ -299,6 +305,7 @@ impl RecordMetadata {
             }
         }
         bytes[0] = end as u8 - 1;
+        bytes[1] |= if self.has_spans { SPANS } else { 0 };
         (bytes, end)
     }
 }
@@ -316,6 +323,20 @@ pub fn forbid_displacement(record: &mut Vec<u8>) {
 #[inline]
 pub fn forbids_displacement(record: &[u8]) -> bool {
     matches!(extension(record), [_, present, ..] if present & NO_DISPLACEMENT != 0)
+}
+
+/// Whether the publisher's node has marked the record at the start of `record`, so that its queues
+/// export [spans](crate::spans). Dead letters inherit the mark. Moved, shovelled and restored copies do not.
+#[inline]
+pub fn has_spans(record: &[u8]) -> bool {
+    matches!(extension(record), [_, present, ..] if present & SPANS != 0)
+}
+
+/// Returns a copy of the record without the mark of [`has_spans`], if it has that.
+pub fn without_spans(record: &[u8]) -> Option<Vec<u8>> {
+    let mut copy = has_spans(record).then(|| record.to_vec())?;
+    copy[RECORD_HEADER + 1] &= !SPANS;
+    Some(copy)
 }
 
 /// Parses a delay header, which may be an integer, a float or a numeric string. Invalid and
@@ -372,6 +393,24 @@ mod tests {
     }
 
     #[test]
+    fn mark_for_spans_has_a_fixed_bit_and_can_be_removed() {
+        let mut record = b"\0\0\0\0\x02\0\0\0\0\0\0\x01\0\0".to_vec();
+        let (plain, mut metadata) = (record.clone(), RecordMetadata::default());
+        metadata.has_spans = true;
+        metadata.write(&mut record, 0);
+        assert_eq!(extension(&record), [1, 0b100_0000]);
+        let unmarked = without_spans(&record).unwrap();
+        assert_eq!(
+            [&plain, &record, &unmarked].map(|r| has_spans(r)),
+            [false, true, false]
+        );
+        assert_eq!(
+            Message::read(&unmarked, 0),
+            Ok(Message::read(&plain, 0).unwrap())
+        );
+    }
+
+    #[test]
     fn header_extension_overrides_properties_and_preserves_message() {
         let message = Message {
             exchange: b"x",
@@ -393,6 +432,7 @@ mod tests {
                 priority: (present & 1 > 0).then_some(0),
                 ttl_ms: (present & 2 > 0).then_some(1 << 40),
                 delay_ms: present & 4,
+                has_spans: present % 3 == 0,
             };
             let mut block = vec![9];
             message.append(&mut block);

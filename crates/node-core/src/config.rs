@@ -1,8 +1,10 @@
 //! Node configuration, which the server binary or the simulator passes to `Node::start`.
 
+use crate::spans::{SpanExport, SpanSink};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -223,6 +225,8 @@ pub struct Settings {
     /// How long a consumer may leave its oldest delivery unsettled before a warning is logged. Zero
     /// disables the warning.
     pub stuck_consumer_after: Duration,
+    /// `None` if the process exports no spans.
+    pub span_export: Option<SpanExport>,
     /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
     /// The time between the starts of two passes of the scrub. `None` disables the scrub.
@@ -318,6 +322,13 @@ fn system_clock_ms() -> u64 {
 }
 
 impl Settings {
+    /// Returns the exporter and its [rate](SpanExport::messages_per_second), if messages get spans.
+    #[inline]
+    pub fn message_spans(&self) -> Option<(&dyn SpanSink, NonZeroU32)> {
+        let export = self.span_export.as_ref()?;
+        Some((&*export.sink, export.messages_per_second?))
+    }
+
     /// Returns a queue's settings, completed with this node's defaults.
     pub fn of_queue(&self, table: &Table, queue: &QueueView<'_>) -> QueueSettings {
         let mut settings = table.queue_settings(queue);
@@ -368,6 +379,7 @@ impl Default for Settings {
             host_name: String::new(),
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
+            span_export: None,
             snapshot_bytes_per_second: 100 << 20,
             scrub_interval: Some(Duration::from_secs(24 * 3600)),
             scrub_bytes_per_second: 4 << 20,

@@ -5,7 +5,7 @@
 //!
 //! | module | job | main types |
 //! |---|---|---|
-//! | `config`, `tasks`, `spans` | configuration, and tasks with their tracing spans | `Config` |
+//! | `spans`, `config`, `tasks` | exported spans, configuration, and tasks | `Config` |
 //! | `local` | this node's identity, runtime and randomness | `LocalNode` |
 //! | `stats` | counters and rates | `Counters` |
 //! | `events` | reports for the event exchange | `Events`, `Event` |

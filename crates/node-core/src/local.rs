@@ -1,6 +1,7 @@
 //! [`LocalNode`]: this node's identity, configuration, runtime and source of randomness.
 
 use crate::config::Config;
+use crate::spans::MarkBudget;
 use crate::tasks::SpawnBoxed as _;
 use base64::Engine;
 use parking_lot::Mutex;
@@ -36,6 +37,7 @@ pub struct LocalNode {
     pub listeners: Mutex<Vec<(String, String)>>,
     /// The incarnation with which this process started.
     pub first_incarnation: Incarnation,
+    pub(crate) mark_budget: MarkBudget,
     incarnation: AtomicU64,
     has_announced_stop: AtomicBool,
     stopping: AtomicBool,
@@ -65,6 +67,7 @@ impl LocalNode {
             schedule,
             importing_definitions: watch::Sender::new(false),
             first_incarnation: incarnation,
+            mark_budget: MarkBudget::default(),
             incarnation: AtomicU64::new(incarnation.0),
             has_announced_stop: AtomicBool::new(false),
             stopping: AtomicBool::new(false),

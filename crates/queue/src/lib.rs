@@ -44,8 +44,8 @@ pub use format::entry::EARLY_MAX;
 pub use format::{entry, stored};
 pub use message::{death, headers};
 pub use queue::{
-    CacheLimit, DeadLetter, DeadLetterOutcome, HeldMessages, MemoryUse, OrderProperties,
-    RoutedPublish,
+    CacheLimit, DeadLetter, DeadLetterOutcome, FinishedSpans, HeldMessages, MemoryUse,
+    OrderProperties, QueueSpan, RoutedPublish,
 };
 pub use replica::{index, lossy_replay, refusals, removed, shard, stand_in};
 pub use stats::MessageCounts;

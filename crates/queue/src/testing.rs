@@ -17,6 +17,8 @@ pub(crate) struct TestMessage {
     pub(crate) headers: OwnedTable,
     /// Flags to set in addition to those derived from the headers.
     pub(crate) flags: RecordFlags,
+    /// Whether the record is marked for spans.
+    pub(crate) has_spans: bool,
 }
 
 pub(crate) fn plain(number: u64) -> TestMessage {
@@ -77,6 +79,11 @@ impl TestMessage {
         };
         message.append(&mut record);
         (RecordFlags::for_publish(headers, true) | self.flags).set_in(&mut record);
+        if self.has_spans {
+            let mut metadata = RecordMetadata::of(&record);
+            metadata.has_spans = true;
+            metadata.write(&mut record, 0);
+        }
         record
     }
 }

@@ -4,11 +4,13 @@ use crate::config::{self, ConfigFile, ListenAddresses};
 use crate::data_dir::{copy_marker, loss_marker, quarantine};
 use crate::listen::tls::ClientTls;
 use crate::memory;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_auth::AuthSettings;
 use warren_model::ring::NodeProfile;
+use warren_node::spans::SpanExport;
 use warren_node::{
     Config, Limits, PasswordHashing, PeerAccess, ProcessFiles, RingConfig, Settings, ShardLogLimits,
 };
@@ -189,6 +191,10 @@ pub(crate) fn node_config(
             host_name: config::host_name(),
             http_path_prefix: file.http.path_prefix.as_str().to_owned(),
             stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),
+            span_export: crate::telemetry::logging::span_sink().map(|sink| SpanExport {
+                sink,
+                messages_per_second: NonZeroU32::new(file.tracing.messages_per_second),
+            }),
             ring: RingConfig {
                 profile: NodeProfile {
                     zone: file.node.zone.clone(),

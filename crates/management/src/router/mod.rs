@@ -105,7 +105,7 @@ fn add_routes(
         .layer(Extension(GrowthTracker::default()))
         .layer(from_fn(ui::session::suppress_login_dialog))
         .layer(from_fn(cross_site::refuse_cross_site))
-        .layer(from_fn(spans::trace_request))
+        .layer(from_fn_with_state(node.clone(), spans::trace_request))
         .with_state(node)
 }
 

@@ -1,24 +1,72 @@
-//! Middleware that creates a tracing span for each request if trace export is enabled.
+//! Middleware that creates a span for each request if trace export is enabled. It follows
+//! OpenTelemetry's conventions for HTTP servers, but omits the query, which may hold a login's code.
 
-use axum::extract::{MatchedPath, Request};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::uri::Scheme;
+use axum::http::{HeaderMap, HeaderValue};
 use axum::middleware::Next;
 use axum::response::Response;
+use std::sync::Arc;
 use tracing::Instrument as _;
 use tracing::field::Empty;
-use warren_node::spans::{self, TARGET};
+use warren_model::spans::{TRACE_PARENT, TRACE_STATE, TraceParent, trace_state};
+use warren_node::Node;
+use warren_node::spans::TARGET;
 
-/// Runs a request in its own root span. The spans of its changes become children of that span.
-pub(crate) async fn trace_request(request: Request, next: Next) -> Response {
-    if !spans::is_enabled() {
+/// The methods that may appear in a span's name. A client could invent any number of others.
+const KNOWN_METHODS: [&str; 10] = [
+    "CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE",
+];
+
+/// Runs a request in its own span. The spans of its changes become children of that span.
+pub(crate) async fn trace_request(
+    State(node): State<Arc<Node>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Some(export) = &node.settings().span_export else {
         return next.run(request).await;
+    };
+    let span = request_span(&request);
+    if let Some((parent, state)) = caller(request.headers()) {
+        export.sink.set_parent(&span, parent, trace_state(&state));
     }
-    let route = request.extensions().get::<MatchedPath>();
-    let span = tracing::info_span!(
-        target: TARGET, parent: None, "http.request", otel.kind = "server", http.request.method = request.method().as_str(), url.path = request.uri().path(),
-        http.route = route.map(MatchedPath::as_str), http.response.status_code = Empty,
-    );
     let response = next.run(request).instrument(span.clone()).await;
-    let status = i64::from(response.status().as_u16());
-    span.record("http.response.status_code", status);
+    let status = response.status();
+    span.record("http.response.status_code", i64::from(status.as_u16()));
+    if status.is_server_error() {
+        span.record("otel.status_code", "error");
+        span.record("error.type", status.as_str());
+    }
     response
+}
+
+fn request_span(request: &Request) -> tracing::Span {
+    let (method, extensions) = (request.method().as_str(), request.extensions());
+    let known = KNOWN_METHODS.contains(&method).then_some(method);
+    let route = extensions.get::<MatchedPath>().map(MatchedPath::as_str);
+    let name = Vec::from_iter([known.unwrap_or("HTTP")].into_iter().chain(route)).join(" ");
+    tracing::info_span!(
+        target: TARGET, parent: None, "request",
+        otel.name = name,
+        otel.kind = "server",
+        otel.status_code = Empty,
+        http.request.method = known.unwrap_or("_OTHER"),
+        http.request.method_original = known.is_none().then_some(method),
+        http.route = route,
+        http.response.status_code = Empty,
+        url.path = request.uri().path(),
+        url.scheme = extensions.get::<Scheme>().map_or("http", Scheme::as_str),
+        "error.type" = Empty,
+    )
+}
+
+/// Returns the caller's span and its `tracestate`. Two `traceparent` headers are invalid together.
+fn caller(headers: &HeaderMap) -> Option<(TraceParent, Vec<u8>)> {
+    let joined = |name| {
+        let values = headers.get_all(name).iter().map(HeaderValue::as_bytes);
+        Vec::from_iter(values).join(&b',')
+    };
+    let parent = TraceParent::parse(&joined(TRACE_PARENT))?;
+    Some((parent, joined(TRACE_STATE)))
 }

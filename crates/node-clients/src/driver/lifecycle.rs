@@ -270,7 +270,8 @@ impl Lifecycle {
             .count(ChurnEvent::ConnectionOpened, 1);
         let actor = self.actor(session);
         audit::connected(&actor, session.vhost, session.client);
-        self.span = spans::connection(&actor.user, session.vhost, &actor.peer);
+        let protocol = self.profile.protocol.audit_name();
+        self.span = spans::connection(protocol, &actor.user, session.vhost, &actor.peer);
         tracing::info!(
             peer = %self.origin.peer,
             user = session.user,

@@ -29,6 +29,7 @@ pub mod replies;
 pub mod request;
 pub mod routing;
 pub mod single;
+mod spans;
 mod staged;
 pub mod standalone;
 pub mod stores;
@@ -170,6 +171,8 @@ pub struct Publisher {
     history_count: u32,
     /// The stamp of the [ordered](ordered) publish that is being enqueued.
     order: Option<OrderStamp>,
+    /// Whether the message that is being enqueued gets [`spans`] in its queues.
+    is_marking: bool,
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
     pub outgoing: Vec<OutgoingBatch>,
@@ -237,6 +240,7 @@ impl Publisher {
             unfinished_items: 0,
             history_count: 0,
             order: None,
+            is_marking: false,
             last_message: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),
@@ -311,7 +315,10 @@ impl Publisher {
         tag: Option<PublishTag>,
     ) -> u32 {
         let persistent = delivery_mode(message.properties) == Some(2);
-        let metadata = RecordMetadata::from_properties(message.properties, flags);
+        let metadata = RecordMetadata {
+            has_spans: self.is_marking,
+            ..RecordMetadata::from_properties(message.properties, flags)
+        };
         let (long_head, order) = (metadata.needs_extension().then_some(metadata), self.order);
         self.enqueue_with(hops, tag, |block| {
             let start = block.len();

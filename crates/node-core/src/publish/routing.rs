@@ -6,6 +6,7 @@
 pub mod routes;
 
 use super::outcomes::ItemOutcome;
+use super::spans::routing_step;
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, interceptors};
 use crate::audit::{self, Actor};
 use crate::auth::permissions::Access;
@@ -43,6 +44,8 @@ pub(super) struct HeaderRouting<'a> {
     /// Whether a shovel or federation link publishes a message with a deduplication key, which may be
     /// a dead letter on its way back.
     pub(super) may_be_returning: bool,
+    /// The start of the message's `publish` span, if it is sampled.
+    pub(super) span_began: Option<Instant>,
 }
 
 impl Publisher {
@@ -110,7 +113,11 @@ impl Publisher {
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
         let mut cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         let has_ignored_keys = self.ignores_cc && !std::mem::take(&mut cc_keys).is_empty();
-        self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
+        let span_began = self.begin_span(properties.headers.unwrap_or_default());
+        if let Err(refusal) = self.resolve_route(publishing_user, message, &cc_keys, &mut hops) {
+            self.end_refused_span(span_began, publishing_user, message, &refusal);
+            return Err(refusal);
+        }
         let mut flags = record_flags(&hops, &properties);
         if has_ignored_keys {
             // The keys must not route a dead letter either.
@@ -140,6 +147,7 @@ impl Publisher {
                 cc_keys: &cc_keys,
                 flags,
                 may_be_returning,
+                span_began,
             },
         ))
     }
@@ -155,6 +163,7 @@ impl Publisher {
             cc_keys,
             flags,
             may_be_returning,
+            span_began,
         }: HeaderRouting<'_>,
         tag: Option<PublishTag>,
     ) -> u32 {
@@ -168,6 +177,11 @@ impl Publisher {
             }
             Some(_) | None => (0, hops),
         };
+        // The copy in a history stays unmarked, because each replay would repeat its spans.
+        if let Some(began) = span_began {
+            let step = routing_step(hops.len() + reply_addresses(message, cc_keys).len() > 0);
+            self.is_marking = self.end_span(began, vhost, message, hops, step);
+        }
         let queues = histories
             + if may_be_returning {
                 self.enqueue_returning(message, flags, hops, tag)
@@ -176,6 +190,7 @@ impl Publisher {
             } else {
                 self.enqueue(message, flags, hops, tag)
             };
+        self.is_marking = false;
         // No queue is named like a reply address, so a single key that matched a queue cannot be
         // one.
         if queues > 0 && cc_keys.is_empty() {

@@ -3,6 +3,8 @@
 use super::routing::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
 use super::{MeteredPublishes, OutgoingMessage, PublishTag, Publisher, PublishingUser};
+use crate::spans::MessageStep;
+use tokio::time::Instant;
 use warren_model::Refusal;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
@@ -17,6 +19,8 @@ pub struct StagedMessage {
     cc_keys: Box<[u8]>,
     flags: RecordFlags,
     hops: Vec<Hop>,
+    /// The `publish` span lasts until the commit, and a rollback leaves none.
+    span_began: Option<Instant>,
 }
 
 impl StagedMessage {
@@ -42,11 +46,21 @@ impl Publisher {
         self.with_route(
             publishing_user,
             message,
-            |publisher, message, hops, HeaderRouting { cc_keys, flags, .. }| {
+            |publisher, message, hops, routing| {
+                let HeaderRouting {
+                    cc_keys,
+                    flags,
+                    span_began,
+                    ..
+                } = routing;
                 let receivers = hops.len() + reply_addresses(message, cc_keys).len();
                 if receivers == 0 {
                     let unroutable = &mut publisher.unroutable;
                     unroutable.record(publishing_user.vhost, message.exchange, message.routing_key);
+                    if let Some(began) = span_began {
+                        let (vhost, step) = (publishing_user.vhost, MessageStep::Unroutable);
+                        publisher.end_span(began, vhost, message, &[], step);
+                    }
                 }
                 let staged = || StagedMessage {
                     exchange: message.exchange.into(),
@@ -57,6 +71,7 @@ impl Publisher {
                     cc_keys: cc_keys.into(),
                     flags,
                     hops: hops.into(),
+                    span_began,
                 };
                 (receivers > 0).then(|| (staged(), receivers as u32))
             },
@@ -101,6 +116,7 @@ impl Publisher {
                 flags: staged.flags,
                 // Links do not use transactions.
                 may_be_returning: false,
+                span_began: staged.span_began,
             },
             Some(tag),
         )

@@ -5,6 +5,7 @@
 //! that is repeated. Its exchange and routing key are not checked against any permission, which is
 //! why only an administrator's link may do this.
 
+use super::spans::routing_step;
 use super::{Hops, OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_amqp091::Properties;
 use warren_model::Refusal;
@@ -37,11 +38,19 @@ impl Publisher {
             routing_key: queue.as_bytes(),
             ..*message
         };
+        let properties = Properties::parse(message.properties).unwrap_or_default();
+        let span_began = self.begin_span(properties.headers.unwrap_or_default());
         let mut hops = Hops::new();
         self.resolve_route(user, &addressed, &[], &mut hops)?;
         self.trace_publish(user, message, &hops);
         self.traffic.totals.to_confirm += u64::from(tag.is_some());
-        Ok(self.enqueue(message, flags, &hops, tag))
+        // The message's own exchange belongs to another virtual host, so the span does not name it.
+        let step = routing_step(!hops.is_empty());
+        self.is_marking = span_began
+            .is_some_and(|began| self.end_span(began, user.vhost, &addressed, &hops, step));
+        let outcomes = self.enqueue(message, flags, &hops, tag);
+        self.is_marking = false;
+        Ok(outcomes)
     }
 }
 

@@ -38,6 +38,7 @@ pub mod queue_reports;
 mod reconcile;
 mod repair;
 mod shards;
+mod spans;
 mod statistics;
 
 pub use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
@@ -460,6 +461,9 @@ impl Worker {
                 DeadLetterForwarder::start(handles, self.index, group, term, hold)
             };
             active.forwarder.get_or_insert_with(start).send(letters);
+        }
+        if !self.out.spans.is_empty() {
+            self.export_spans();
         }
         for (queue, waiter) in std::mem::take(&mut self.out.deletion_waiters) {
             self.await_deletion(group, queue, waiter);

@@ -295,7 +295,7 @@ impl QueueLeader {
             && runs(&batch.items).all(|(id, _)| queue_is_quiet(id))
     }
 
-    fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
+    fn admit(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) -> BatchAdmission {
         let now_ms = step.now.wall_ms;
         let mut admitted = BatchAdmission::default();
         let has_space =
@@ -304,6 +304,13 @@ impl QueueLeader {
             let served = self.queues.get_mut(&id);
             let Some(served) = served.filter(|s| s.deletions == 0 && !s.queue.is_restoring())
             else {
+                if let Some(served) = self.queues.get_mut(&id).filter(|s| s.deletions == 0) {
+                    for (_, item) in run.clone() {
+                        let record = &batch.block[item.offset as usize..][..item.len as usize];
+                        served.queue.report_unstored(record, Admission::Refused);
+                    }
+                    step.out.collect_spans(served);
+                }
                 admitted.refused.extend(run.clone().map(|(n, _)| n));
                 admitted.omitted.extend(run.map(|(n, _)| n));
                 continue;
@@ -343,6 +350,7 @@ impl QueueLeader {
                 let admission = if has_space {
                     served.queue.admit(record, now_ms)
                 } else {
+                    served.queue.report_unstored(record, Admission::Refused);
                     Admission::Refused
                 };
                 if matches!(
@@ -357,6 +365,7 @@ impl QueueLeader {
                         .extend((admission == Admission::Refused).then_some(n));
                 }
             }
+            step.out.collect_spans(served);
             if let Some(term) = &mut self.term {
                 served.log_dead_letter_source(id, &mut term.proposals, step);
             }

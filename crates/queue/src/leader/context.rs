@@ -62,12 +62,13 @@ impl<'a> QueueContext<'a> {
         }
     }
 
-    /// Moves the queue's dead letters and its counts of removed messages to the leader's output.
+    /// Moves the queue's dead letters, spans and counts of removed messages to the leader's output.
     #[inline]
     pub(super) fn finish(self, served: &mut ServedQueue) {
         if let Some(counts) = served.queue.take_removal_counts() {
             self.out.add_removals(&served.definition, &counts);
         }
+        self.out.collect_spans(served);
         if !self.dead_letters.is_empty() {
             self.out.dead_letters.push(DeadLetterBatch {
                 queue: self.queue,

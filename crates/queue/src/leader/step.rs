@@ -2,9 +2,10 @@
 //! call, and the output that the worker must process afterwards.
 
 use super::{
-    DeletionWaiter, LostDeadLetters, Outbox, QueueDeletion, RecordSource, UnexpectedDiscards,
+    DeletionWaiter, LostDeadLetters, Outbox, QueueDeletion, RecordSource, ServedQueue,
+    UnexpectedDiscards,
 };
-use crate::queue::DeadLetter;
+use crate::queue::{DeadLetter, FinishedSpans};
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
 use crate::types::discard::RemovalCounts;
@@ -151,8 +152,22 @@ pub struct LeaderOutput {
     pub omitted_annotations: Option<QueueId>,
     /// For how long the messages that were delivered for the first time had waited.
     pub waits: Option<WaitTimes>,
+    /// The spans of marked messages, each with its queue.
+    pub spans: Vec<(QueueDefinition, FinishedSpans)>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
+}
+
+impl LeaderOutput {
+    /// Takes a queue's new spans. A history holds only copies, so it has none.
+    #[inline]
+    pub(super) fn collect_spans(&mut self, served: &mut ServedQueue) {
+        if let Some(spans) = served.queue.take_spans()
+            && !served.definition.is_history
+        {
+            self.spans.push((served.definition.clone(), spans));
+        }
+    }
 }
 
 /// Dead letters of one queue, in order.

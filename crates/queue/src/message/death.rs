@@ -9,7 +9,7 @@ use crate::message::headers::{HEADER_BYTES, copy_headers, encode_record};
 use crate::types::delivery_state::DeathReason;
 use warren_amqp091::{Array, Properties, Table, TableBuilder, Value};
 use warren_model::message::Message;
-use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata};
+use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata, has_spans};
 use warren_model::queue_settings::DeadLetterTarget;
 
 const X_DEATH: &str = "x-death";
@@ -66,15 +66,20 @@ pub fn with_exchange_delay(record: &[u8]) -> Option<Vec<u8>> {
     let mut copy = Vec::with_capacity(record.len());
     message.append(&mut copy);
     (RecordFlags::of(record) | RecordFlags::for_publish(headers, true)).set_in(&mut copy);
-    write_counts(DeliveryCounts::of(record), &mut copy);
+    inherit_extension(record, &mut copy);
     Some(copy)
 }
 
-/// Stores the failed deliveries, if there are any, in a record that has its final flags.
-fn write_counts(counts: DeliveryCounts, record: &mut Vec<u8>) {
-    if counts.failures > 0 {
-        record.reserve_exact(RecordMetadata::EXTENSION_BYTES_MAX);
-        RecordMetadata::of(record).write_with_counts(counts, record, 0);
+/// Gives a copy that has its final flags the failed deliveries of its original, and its mark for spans.
+fn inherit_extension(original: &[u8], copy: &mut Vec<u8>) {
+    let (counts, has_spans) = (DeliveryCounts::of(original), has_spans(original));
+    if counts.failures > 0 || has_spans {
+        let metadata = RecordMetadata {
+            has_spans,
+            ..RecordMetadata::of(copy)
+        };
+        copy.reserve_exact(RecordMetadata::EXTENSION_BYTES_MAX);
+        metadata.write_with_counts(counts, copy, 0);
     }
 }
 
@@ -130,7 +135,7 @@ impl Death<'_> {
         if letter.exchange.len().max(letter.routing_key.len()) > usize::from(u8::MAX) {
             return None;
         }
-        let (expiration, counts) = (None, DeliveryCounts::of(record));
+        let (expiration, original) = (None, record);
         let mut record = encode_record(
             letter,
             Properties {
@@ -146,7 +151,7 @@ impl Death<'_> {
         if is_replaced || target.routing_key.is_some() {
             RecordFlags::KEYS_REPLACED.set_in(&mut record);
         }
-        write_counts(counts, &mut record);
+        inherit_extension(original, &mut record);
         let deaths = self.deaths_since_rejection(&history);
         let limit = DeathReason::DeliveryLimit.name().as_bytes();
         Some(DeadLetterPublish {

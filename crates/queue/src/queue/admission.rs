@@ -12,7 +12,7 @@ use crate::types::discard::DiscardReason;
 use bytes::Bytes;
 use std::sync::Arc;
 use warren_model::message::Message;
-use warren_model::metadata::{RecordFlags, RecordMetadata, forbids_displacement};
+use warren_model::metadata::{RecordFlags, RecordMetadata, forbids_displacement, has_spans};
 use warren_model::mqtt::Qos;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::{QOS0_BYTES_MAX, QOS0_MESSAGES_MAX, QueueKind};
@@ -79,6 +79,9 @@ impl Queue {
         };
         if !admission.is_confirmed() {
             self.refusals.get_or_insert_default().count += 1;
+        }
+        if admission != Admission::Accepted && has_spans(record) {
+            self.report_unstored(record, admission);
         }
         admission
     }
@@ -472,8 +475,7 @@ impl Queue {
                 Ok(info) => info,
                 Err(miss) => return self.is_behind |= miss == LookupMiss::Awaited,
             };
-            self.take_ready(&info);
-            self.dead_letter(info.position, DeathReason::Maxlen, true);
+            self.dead_letter_ready(&info, DeathReason::Maxlen);
         }
     }
 }

@@ -142,6 +142,7 @@ impl Queue {
             delayed: _,
             delayed_bytes: _,
             dead_letters: _,
+            spans: _,
             keyed: _,
             pages: _,
             reading: _,

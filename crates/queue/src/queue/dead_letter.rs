@@ -13,7 +13,7 @@ mod backlog;
 pub(crate) use backlog::DeadLetterExcess;
 
 use super::records::lookup::LookupMiss;
-use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
+use super::{MemoryUse, MessageInfo, Queue, QueueEnv, RecordBuffer};
 use crate::message::amend::add_failures;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
+use warren_model::spans::MessageStep;
 
 /// Maximum parked messages in an unreplicated queue, which keeps them in memory where no consumer can
 /// free them. Beyond this, the oldest is dropped. A replicated queue has no limit.
@@ -300,6 +301,17 @@ impl Queue {
         self.settings.dead_letters.is_some() && dead.is_some_and(|dead| dead.parked_at_limit > 0)
     }
 
+    /// Like [`Self::dead_letter`], for a ready message that has just been looked up. The settings must
+    /// be current.
+    #[inline]
+    pub(super) fn dead_letter_ready(&mut self, info: &MessageInfo, reason: DeathReason) {
+        self.take_ready(info);
+        if info.metadata.has_spans {
+            self.follow_dying(info.position);
+        }
+        self.dead_letter(info.position, reason, true);
+    }
+
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
     /// the settings may be stale, the message is kept until they are current, because they may name
     /// an exchange by now.
@@ -416,6 +428,7 @@ impl Queue {
             let Some(record) = self.annotated_record(position, context) else {
                 return SendStop::Unreadable;
             };
+            self.follow(position, &record, Some(context.now_ms()));
             let cost = (record.len() as u32).saturating_add(DEAD_LETTER_OVERHEAD);
             let dead = self.dead_letter_state();
             let record = dead
@@ -481,6 +494,7 @@ impl Queue {
                 let mode = DeadLetterMode::of(&self.settings);
                 self.removal_counts().record_confirmed(mode);
             }
+            self.end_step(position, MessageStep::DeadLettered(reason.name()));
             return self.remove(position, ChangeCause::Forwarded);
         }
         if outcome == DeadLetterOutcome::Cycle {
@@ -505,6 +519,8 @@ impl Queue {
         if !parks {
             return self.discard_dead_letter(position, self.reason_without_target(reason));
         }
+        self.end_step(position, MessageStep::Parked(reason.name()));
+        self.unfollow(position);
         self.evict_record(position);
         self.log_state(
             position,
@@ -576,6 +592,7 @@ impl Queue {
             annotations: queue.annotations,
             dead_letters: queue.dead_letters,
             discards: queue.discards,
+            spans: queue.spans,
             replicated: queue.replicated,
             pages: queue.pages,
             reading: queue.reading,

@@ -21,6 +21,7 @@ use crate::types::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use unacked::UnackedMessage;
 use warren_model::message::extension;
+use warren_model::metadata::has_spans;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription, mutant};
 
 /// Returns the record to deliver, or `None` if this one needs no change.
@@ -261,6 +262,10 @@ impl Queue {
         };
         self.count_taken(info);
         self.meter_delivery(info, false, context);
+        if info.metadata.has_spans {
+            let spans = self.spans.get_or_insert_default();
+            spans.deliver((info.position, record), false, context.now_ms());
+        }
         let to = self.consumers.get(index);
         let rewritten = rewrite(record.bytes(), None, to.is_link());
         let len = send(to.id, (info.position, record), (false, rewritten), context);
@@ -287,8 +292,7 @@ impl Queue {
             if !is_expired {
                 return self.reach(&info).then_some(info);
             }
-            self.take_ready(&info);
-            self.dead_letter(info.position, DeathReason::Expired, true);
+            self.dead_letter_ready(&info, DeathReason::Expired);
         }
     }
 
@@ -306,6 +310,10 @@ impl Queue {
         let annotations = self.annotations.get(position);
         let record = self.records.get(position);
         record.map_or(0, |record| {
+            if has_spans(record.bytes()) {
+                let spans = self.spans.get_or_insert_default();
+                spans.deliver((position, &record), redelivered, context.now_ms());
+            }
             let annotated =
                 annotations.and_then(|added| added.apply_or_report(record.bytes(), context));
             let contents = annotated.as_deref().unwrap_or(record.bytes());

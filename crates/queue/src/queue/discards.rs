@@ -4,6 +4,7 @@
 use super::Queue;
 use crate::types::cause::ChangeCause;
 use crate::types::discard::{DiscardCounts, DiscardReason, RemovalCounts};
+use warren_model::spans::MessageStep;
 
 /// The counts of a queue that has discarded or dead-lettered a message.
 #[derive(Debug, Default)]
@@ -32,6 +33,10 @@ impl Queue {
     /// Permanently removes a detached message that no client has received. The log records `cause`.
     pub(super) fn discard(&mut self, position: u64, reason: DiscardReason, cause: ChangeCause) {
         self.count_discarded(reason, 1);
+        // A purge removes most messages without reading them, so it has no spans at all.
+        if reason != DiscardReason::Purged {
+            self.end_step(position, MessageStep::Discarded(reason.name()));
+        }
         self.remove(position, cause);
     }
 

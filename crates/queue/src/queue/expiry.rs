@@ -235,8 +235,7 @@ impl Queue {
                 self.ready.ranks[rank_index].cached_head = Some((head, deadline_ms));
                 return Some(deadline_ms);
             }
-            self.take_ready(&info);
-            self.dead_letter(head, DeathReason::Expired, true);
+            self.dead_letter_ready(&info, DeathReason::Expired);
         }
     }
 
@@ -259,8 +258,7 @@ impl Queue {
             self.expiry.deadlines.pop();
             match info {
                 Ok(info) if self.deadline_ms(&info) <= now_ms => {
-                    self.take_ready(&info);
-                    self.dead_letter(position, DeathReason::Expired, true);
+                    self.dead_letter_ready(&info, DeathReason::Expired);
                 }
                 // The deadline has moved, for example because a consumer that needs permits was
                 // attached.

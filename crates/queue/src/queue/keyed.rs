@@ -138,6 +138,8 @@ impl Queue {
                 Some(_) => {
                     let keyed = self.keyed.get_or_insert_default();
                     keyed.deferred.insert(position, claim);
+                    // The deferred check does not read the record.
+                    self.follow(position, record, None);
                 }
             }
         }
@@ -173,6 +175,7 @@ impl Queue {
         };
         if self.holder_of(claim.key, now_ms).is_none() {
             self.record_key(&claim, position, now_ms);
+            self.unfollow(position);
             return false;
         }
         self.discard(position, DiscardReason::Duplicate, ChangeCause::Duplicate);

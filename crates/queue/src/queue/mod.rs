@@ -32,6 +32,7 @@ mod reconfigure;
 mod records;
 mod replicated;
 mod runs;
+mod spans;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,9 @@ pub use records::quarantine::HeldMessages;
 pub(crate) use records::shared_block::{BlockHolder, SharedBlock, SharedBlocks};
 pub(crate) use records::window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 pub(crate) use records::{Record, RecordBuffer};
+#[cfg(test)]
+pub(crate) use spans::FOLLOWED_MAX;
+pub use spans::{FinishedSpans, QueueSpan};
 pub use store::RoutedPublish;
 
 use crate::stats::{Flow, MessageCounts};
@@ -78,6 +82,7 @@ use reconfigure::Rerank;
 use records::lookup::ReadState;
 use records::recount::ByteRecount;
 use replicated::ReplicatedState;
+use spans::SpanState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::QueueSettings;
@@ -154,6 +159,7 @@ pub(crate) struct Queue {
     delayed_bytes: u64,
     dead_letters: Option<Box<DeadLetterState>>,
     discards: Option<Box<DiscardState>>,
+    spans: Option<Box<SpanState>>,
     expiry: Expiry,
     ttls: Option<TtlHistory>,
     keyed: Option<Box<KeyedState>>,

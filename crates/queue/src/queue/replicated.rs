@@ -197,7 +197,10 @@ impl Queue {
     /// Records a change. Every removal passes through here, also in an unreplicated queue.
     #[inline]
     pub(super) fn log(&mut self, change: QueueChange) {
-        if let QueueChange::Removed(run, _) = &change {
+        if let QueueChange::Removed(run, cause) = &change {
+            if let Some(spans) = &mut self.spans {
+                spans.messages_removed(run.clone(), *cause);
+            }
             self.annotations.remove(run.clone());
             if let Some(pages) = &mut self.pages {
                 pages.remove(run.clone());

@@ -72,6 +72,31 @@ impl ChangeCause {
         Self::Damaged,
     ];
 
+    /// Returns the name that spans show.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Accepted => "accepted",
+            Self::Taken => "taken",
+            Self::Purged => "purged",
+            Self::ByOperator => "by_operator",
+            Self::Rejected => "rejected",
+            Self::Expired => "expired",
+            Self::Maxlen => "maxlen",
+            Self::DeliveryLimit => "delivery_limit",
+            Self::Forwarded => "forwarded",
+            Self::Unroutable => "unroutable",
+            Self::Unparked => "unparked",
+            Self::Returned => "returned",
+            Self::Failed => "failed",
+            Self::TimedOut => "timed_out",
+            Self::ChannelLost => "channel_lost",
+            Self::NodeLost => "node_lost",
+            Self::LinkLost => "link_lost",
+            Self::Duplicate => "duplicate",
+            Self::Damaged => "damaged",
+        }
+    }
+
     /// Whether a delivery that ends with this cause counts towards the delivery limit.
     pub(crate) fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::ChannelLost)

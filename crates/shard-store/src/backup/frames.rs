@@ -7,7 +7,7 @@ use warren_backup::{
     QueueKind, QueueNumber, Reason, StreamNames, StreamOffsets,
 };
 use warren_model::QueueId;
-use warren_model::metadata::OrderStamp;
+use warren_model::metadata::{OrderStamp, without_spans};
 use warren_queue::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use warren_queue::index::QueueIndex;
 use warren_queue::stream::StreamIndex;
@@ -73,8 +73,9 @@ pub(super) fn keys_frame(queue: QueueId, keys: &[ExportedKey]) -> Frame {
 }
 
 /// Returns a record as a backup has it. With its stamp, a subscriber would take a restored message for a
-/// repeat of one that it has had.
+/// repeat of one that it has had. With its mark, a restore would add spans to old traces.
 pub(super) fn exported_record(record: Bytes) -> Bytes {
+    let record = without_spans(&record).map_or(record, Into::into);
     OrderStamp::remove(&record).map_or(record, Into::into)
 }
 

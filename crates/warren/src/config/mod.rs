@@ -597,15 +597,27 @@ pub struct AuditSection {
 }
 
 /// `[tracing]`
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TracingSection {
     /// The URL of an OTLP/HTTP collector, such as `http://127.0.0.1:4318`. Export is disabled by
     /// default.
     pub otlp_endpoint: Option<String>,
     /// For an `https:` endpoint, the CA that signed the collector's certificate, relative to the
-    /// configuration file.
+    /// configuration file. By default, the system's CAs are trusted.
     pub otlp_ca: Option<PathBuf>,
+    /// The most copies of messages per second for which this node starts spans; 0 disables them.
+    pub messages_per_second: u32,
+}
+
+impl Default for TracingSection {
+    fn default() -> Self {
+        Self {
+            otlp_endpoint: None,
+            otlp_ca: None,
+            messages_per_second: 100,
+        }
+    }
 }
 
 /// Log levels.

@@ -182,8 +182,9 @@ fn errors_name_file_line_key_and_allowed_values() {
         endpoint.contains("node.toml:2") && endpoint.contains("http://host:port"),
         "{endpoint}"
     );
+    let with_system_cas = "[tracing]\notlp_endpoint = \"https://127.0.0.1:4318\"\n";
+    assert!(load(with_system_cas, &[]).is_ok());
     for text in [
-        "[tracing]\notlp_endpoint = \"https://127.0.0.1:4318\"\n",
         "[tracing]\notlp_endpoint = \"http://127.0.0.1:4318\"\notlp_ca = \"ca.pem\"\n",
         "[tracing]\notlp_ca = \"ca.pem\"\n",
     ] {

@@ -213,7 +213,7 @@ impl ConfigFile {
 
     fn validate_tracing(&self) -> Result<(), ConfigError> {
         if let Some(endpoint) = &self.tracing.otlp_endpoint
-            && !crate::telemetry::traces::is_valid_endpoint(endpoint)
+            && !crate::telemetry::collector::is_valid_endpoint(endpoint)
         {
             return self.invalid(
                 "tracing.otlp_endpoint",
@@ -221,17 +221,14 @@ impl ConfigFile {
                 "must be a URL of the form http://host:port or https://host:port",
             );
         }
-        let is_https = |endpoint: &String| endpoint.starts_with("https:");
-        let with_tls = self.tracing.otlp_endpoint.as_ref().is_some_and(is_https);
-        if with_tls != self.tracing.otlp_ca.is_some() {
-            let value = match &self.tracing.otlp_ca {
-                Some(ca) => format!("\"{}\"", ca.display()),
-                None => "missing".into(),
-            };
+        let endpoint = self.tracing.otlp_endpoint.as_deref();
+        if let Some(ca) = &self.tracing.otlp_ca
+            && !endpoint.is_some_and(crate::telemetry::collector::uses_tls)
+        {
             return self.invalid(
                 "tracing.otlp_ca",
-                value,
-                "must be set if otlp_endpoint has the form https://host:port, and only then",
+                format!("\"{}\"", ca.display()),
+                "needs an otlp_endpoint of the form https://host:port",
             );
         }
         Ok(())

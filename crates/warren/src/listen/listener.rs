@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
+use ureq::http::uri::Scheme;
 use warren_management::Routes;
 use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit, StreamListener};
 
@@ -171,7 +172,9 @@ pub async fn serve_http(
         }
     };
     match tls {
-        None => warren_management::serve_with(node, listener, routes, find_client).await,
+        None => {
+            warren_management::serve_with(node, listener, routes, Scheme::HTTP, find_client).await
+        }
         Some(tls) => {
             let handshake = move |stream, peer| {
                 let (tls, client) = (tls.clone(), find_client(stream, peer));
@@ -180,7 +183,7 @@ pub async fn serve_http(
                     Some((accept_tls(&tls, stream, peer).await?, peer))
                 }
             };
-            warren_management::serve_with(node, listener, routes, handshake).await;
+            warren_management::serve_with(node, listener, routes, Scheme::HTTPS, handshake).await;
         }
     }
 }

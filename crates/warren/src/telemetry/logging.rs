@@ -12,6 +12,7 @@ use tracing_subscriber::fmt;
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use warren_node::spans::SpanSink;
 use warren_node::{LogControl, audit, spans};
 
 use crate::config::{ConfigFile, LogLevel};
@@ -25,6 +26,8 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The operator log of the global subscriber.
 static LOG: OnceLock<Arc<OperatorLog>> = OnceLock::new();
+/// The exporter behind the global subscriber.
+static SPAN_SINK: OnceLock<Arc<dyn SpanSink>> = OnceLock::new();
 
 /// Installs the global subscriber as configured. `RUST_LOG` takes precedence over the configured
 /// level.
@@ -48,6 +51,9 @@ pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::i
     let provider = traces.map(TraceExporter::provider);
     let (log, layer) = OperatorLog::new(filter, file.log.format, audit.clone(), spans);
     subscriber(layer, audit, provider).init();
+    if let Some(traces) = traces {
+        SPAN_SINK.get_or_init(|| traces.sink());
+    }
     let log = LOG.get_or_init(|| log);
     let summaries = std::thread::Builder::new().name("warren-log".to_owned());
     summaries.spawn(|| {
@@ -82,6 +88,11 @@ fn report_dropped(name: &str, sink: &Sink, reported: &mut u64) {
 /// Returns the node's handle to the log, once it has started.
 pub(crate) fn control() -> Option<Arc<dyn LogControl>> {
     Some(LOG.get()?.clone())
+}
+
+/// Returns the node's handle to the exporter, if spans are exported.
+pub(crate) fn span_sink() -> Option<Arc<dyn SpanSink>> {
+    SPAN_SINK.get().cloned()
 }
 
 /// Writes the counts of suppressed lines and the buffered lines. Call it before the process ends or

@@ -2,8 +2,10 @@
 
 mod audit_file;
 pub(crate) mod certificate_expiry;
+pub(crate) mod collector;
 mod line;
 pub(crate) mod logging;
+mod message_spans;
 mod operator_log;
 mod otel_variables;
 mod rate_limit;

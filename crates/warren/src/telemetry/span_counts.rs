@@ -1,6 +1,7 @@
-//! Counts the spans that never reach the collector, which the SDK's batch processor does not expose.
+//! Bounds the number and size of queued spans, and counts those that never reach the collector. The
+//! SDK's batch processor does not expose its count, and limits no attribute's length.
 
-use opentelemetry::Context;
+use opentelemetry::{Context, Value};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter, SpanProcessor};
@@ -10,6 +11,8 @@ use std::time::Duration;
 
 /// Maximum queued spans. Further ones are dropped.
 pub(super) const QUEUED_SPANS_MAX: usize = 2048;
+/// Longer text attributes are cut.
+const TEXT_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct SpanCounts {
@@ -25,6 +28,27 @@ impl SpanCounts {
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
     }
+
+    pub(super) fn add_dropped(&self, spans: u64) {
+        self.dropped.fetch_add(spans, Relaxed);
+    }
+
+    /// Whether the next span would be dropped.
+    pub(super) fn is_full(&self) -> bool {
+        self.queued.load(Relaxed) >= QUEUED_SPANS_MAX
+    }
+}
+
+fn cut_texts(span: &mut SpanData) {
+    for attribute in &mut span.attributes {
+        if let Value::String(text) = &attribute.value
+            && let text = text.as_str()
+            && text.len() > TEXT_BYTES_MAX
+        {
+            let kept = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+            attribute.value = kept.into();
+        }
+    }
 }
 
 impl<P: SpanProcessor> SpanProcessor for Counted<P> {
@@ -32,15 +56,16 @@ impl<P: SpanProcessor> SpanProcessor for Counted<P> {
         self.0.on_start(span, context);
     }
 
-    fn on_end(&self, span: SpanData) {
+    fn on_end(&self, mut span: SpanData) {
         if !span.span_context.is_sampled() {
             return;
         }
         let reserve = |queued| (queued < QUEUED_SPANS_MAX).then_some(queued + 1);
         if self.1.queued.try_update(Relaxed, Relaxed, reserve).is_ok() {
+            cut_texts(&mut span);
             self.0.on_end(span);
         } else {
-            self.1.dropped.fetch_add(1, Relaxed);
+            self.1.add_dropped(1);
         }
     }
 
@@ -61,9 +86,10 @@ impl<E: SpanExporter> SpanExporter for Counted<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         self.1.queued.fetch_sub(spans, Relaxed);
-        self.0.export(batch).await.inspect_err(|_| {
-            self.1.dropped.fetch_add(spans as u64, Relaxed);
-        })
+        self.0
+            .export(batch)
+            .await
+            .inspect_err(|_| self.1.add_dropped(spans as u64))
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {

@@ -134,9 +134,11 @@ impl Publisher {
             properties: stripped.as_deref().unwrap_or(stored.properties),
             ..*stored
         };
+        let span_began = self.begin_span(properties.headers.unwrap_or_default());
         let hops = self.find_hops(vhost, &message, checks)?;
         let routing = HeaderRouting {
             flags: record_flags(&hops, &properties),
+            span_began,
             ..HeaderRouting::default()
         };
         self.order = order;

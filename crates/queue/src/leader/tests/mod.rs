@@ -28,6 +28,7 @@ mod seals;
 mod search;
 mod settings;
 mod settings_combined;
+mod spans;
 mod stores;
 mod streams;
 mod ttl_changes;

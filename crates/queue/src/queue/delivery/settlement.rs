@@ -8,6 +8,7 @@ use crate::queue::{ConsumeError, Queue, QueueEnv};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use std::collections::BTreeSet;
+use warren_model::spans::MessageStep;
 use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, mutant};
 
 impl Queue {
@@ -86,6 +87,7 @@ impl Queue {
                     let state = self.state_after_return(position, ChangeCause::Failed);
                     self.states.insert(position, state);
                 }
+                self.end_step(position, MessageStep::Rejected);
                 let is_current = context.settings_are_current();
                 self.dead_letter(position, DeathReason::Rejected, is_current);
             }
@@ -149,6 +151,7 @@ impl Queue {
     ) {
         let position = unacked.position;
         let state = self.state_after_return(position, cause);
+        self.end_step(position, MessageStep::Requeued(cause.name()));
         if self
             .settings
             .delivery_limit
@@ -161,6 +164,7 @@ impl Queue {
                 context.settings_are_current(),
             );
         }
+        self.unfollow(position);
         let requested_ms = due_ms.and_then(|due_ms| due_ms.checked_sub(context.now_ms()));
         if let Some(delay_ms) = requested_ms.or_else(|| self.requeue_delay_ms(&state, cause)) {
             let state = state.delayed(context.now_ms(), delay_ms);

@@ -247,8 +247,7 @@ impl Queue {
             }
             let groups = self.group_state();
             groups.expiry_candidate = groups.index.successor(position);
-            self.take_ready(&info);
-            self.dead_letter(position, DeathReason::Expired, true);
+            self.dead_letter_ready(&info, DeathReason::Expired);
         }
         self.group_state().expiry_candidate = None;
         Ok(())

@@ -105,6 +105,7 @@ impl Queue {
                 + entries * ENTRY_BYTES
                 + self.annotations.bytes()
                 + self.early_bytes()
+                + self.spans.as_ref().map_or(0, |spans| spans.memory_bytes())
                 + self.pages.as_ref().map_or(0, |pages| pages.memory_bytes())
                 + self
                     .keyed
