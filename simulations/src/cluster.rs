@@ -15,6 +15,7 @@ pub(crate) mod wall_clock;
 
 use crate::certificates::Certificates;
 use crate::faults::Fault;
+use crate::invariants::MessageSpans;
 use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase};
@@ -63,6 +64,7 @@ pub(crate) struct Cluster {
 struct Inner {
     options: Options,
     certificates: Certificates,
+    spans: Arc<MessageSpans>,
     disks: RefCell<Vec<Disk>>,
     /// Disk backups waiting to be restored, by node.
     backups: RefCell<Vec<Option<Disk>>>,
@@ -147,6 +149,7 @@ impl Cluster {
             inner: Rc::new(Inner {
                 options: options.clone(),
                 certificates: certificates.clone(),
+                spans: Arc::default(),
                 disks: RefCell::new((0..hosts).map(|_| new_disk(options)).collect()),
                 backups: RefCell::new(vec![None; hosts]),
                 site_rollbacks: Cell::new(0),
@@ -164,6 +167,11 @@ impl Cluster {
                 founder: RefCell::default(),
             }),
         }
+    }
+
+    /// Returns the collector to which the nodes export spans.
+    pub(crate) fn spans(&self) -> Arc<MessageSpans> {
+        self.inner.spans.clone()
     }
 
     /// Returns the number of node hosts, including those that may join later.

@@ -167,7 +167,7 @@ fn clients(
     let operator = random_operator::run(options.clone(), cluster.clone(), oracle.clone());
     clients.push(operator.boxed_local());
     if options.workloads.contains(&Workload::Publish) {
-        clients.push(drain::run(oracle.clone()).boxed_local());
+        clients.push(drain::run(oracle.clone(), cluster.spans()).boxed_local());
     }
     clients
 }

@@ -2,10 +2,16 @@
 //! is reported to the oracle.
 
 use super::{Client, ClientError, ClientResult, Event, Links, OPERATION_TIMEOUT, short};
+use crate::invariants::MessageSpans;
 use crate::message::MessageId;
 use tokio::time::Instant;
-use warren_amqp091::{BasicPublish, CLASS_BASIC, Method, Properties, write_content};
+use warren_amqp091::{BasicPublish, CLASS_BASIC, Method, Properties, TableBuilder, write_content};
 use warren_amqp091_client::{CHANNEL, FRAME_MAX, request};
+use warren_model::FeatureLevel;
+use warren_model::spans::TRACE_PARENT;
+
+/// One in this many messages has a `traceparent`.
+const SAMPLED_EVERY: u32 = 5;
 
 impl Client {
     /// Enables publisher confirms on the channel. An AMQP 1.0 sender always gets outcomes.
@@ -32,14 +38,27 @@ impl Client {
         .await
     }
 
-    /// Publishes the next message.
+    /// Publishes the next message. Some of those for the drained queues are sampled for tracing.
     pub async fn publish(
         &mut self,
         exchange: &str,
         key: &str,
         mandatory: bool,
     ) -> ClientResult<MessageId> {
-        self.publish_with(exchange, key, mandatory, Properties::default())
+        let (id, mut headers) = (self.next_id(), TableBuilder::new());
+        // Below the newest level, a copy has a `publish` span but no mark.
+        if id.number.is_multiple_of(SAMPLED_EVERY)
+            && crate::workloads::traffic::is_drained(exchange, key)
+            && self.oracle.level() == FeatureLevel::NEWEST
+        {
+            let parent = MessageSpans::parent(id, self.oracle.now());
+            headers.put(TRACE_PARENT, &parent.as_str().into());
+        }
+        let properties = Properties {
+            headers: Some(headers.as_table()).filter(|headers| !headers.is_empty()),
+            ..Properties::default()
+        };
+        self.publish_with(exchange, key, mandatory, properties)
             .await
     }
 

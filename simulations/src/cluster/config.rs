@@ -4,7 +4,9 @@ use super::{AMQP_PORT, Cluster};
 use crate::options::node_name;
 use rand::RngExt as _;
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroU32;
 use std::sync::Arc;
+use warren_node::spans::SpanExport;
 use warren_node::{Config, Settings};
 
 /// The scrub charges at least 64 KiB for a read, so its default rate covers only 64 chunks a second.
@@ -49,6 +51,10 @@ impl Cluster {
             },
             wall_clock_ms: super::wall_clock::of_node(number),
             lease_clock: crate::faults::suspend::lease_clock(number),
+            span_export: (options.draws().chance("span export", 0.8)).then(|| SpanExport {
+                sink: self.spans(),
+                messages_per_second: NonZeroU32::new(100),
+            }),
             paging: tuning.paging,
             grace_period: tuning.grace_period,
             keep_non_durable_exchanges: tuning.may_keep_exchanges

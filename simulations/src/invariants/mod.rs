@@ -19,6 +19,7 @@ pub(crate) mod discards;
 mod flows;
 mod inspections;
 mod message_groups;
+mod message_spans;
 mod messages;
 pub(crate) mod mqtt;
 mod no_ack_losses;
@@ -60,6 +61,7 @@ pub(crate) use delivery_rate::DeliveryRates;
 pub(crate) use flows::{Flow, Promise};
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub(crate) use message_groups::MessageGroups;
+pub(crate) use message_spans::MessageSpans;
 pub use messages::{Delivery, Messages};
 pub use no_ack_losses::NoAckRisk;
 pub(crate) use positions::{Assignment, Positions};
@@ -91,7 +93,7 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 63] = [
+pub const ALL: [(&str, &str); 64] = [
     (
         BindingCounts::NAME,
         "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
@@ -211,6 +213,10 @@ pub const ALL: [(&str, &str); 63] = [
     (
         MessageGroups::NAME,
         "a message group never goes backwards or passes an unsettled message; in steady state an unblocked group makes progress, which is reported with the queue rules",
+    ),
+    (
+        MessageSpans::NAME,
+        "each marked copy of a message that was published in steady state has exactly one final span",
     ),
     (
         Deduplication::NAME,

@@ -69,6 +69,11 @@ impl SteadyState {
         self.shards.extend(shards.clone());
     }
 
+    /// Returns the time from which steady state lasts, unless it is disturbed again.
+    pub(crate) fn began(&self) -> Duration {
+        self.disturbed_until.saturating_add(SETTLING_TIME)
+    }
+
     pub(crate) fn suspect(&mut self, now: Duration, breach: Breach) {
         self.suspicions.push_back((now, breach));
     }
@@ -81,7 +86,7 @@ impl SteadyState {
             .suspicions
             .pop_front_if(|(at, _)| *at + DETECTION_DELAY <= now)
         {
-            let began = self.disturbed_until.saturating_add(SETTLING_TIME);
+            let began = self.began();
             if breach.steady_from >= Some(began) {
                 return Err(format!(
                     "{}, at {at:?}, in steady state since {began:?}",

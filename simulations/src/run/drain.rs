@@ -2,9 +2,10 @@
 //! delivered and acknowledged.
 
 use crate::client::{Client, ClientError, Event};
-use crate::invariants::Messages;
+use crate::invariants::{MessageSpans, Messages};
 use crate::oracle::{Oracle, Phase};
 use crate::workloads::traffic::{DRAINED_PREFIX, MEMORY_QUEUE, QUEUES};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// This client's name in the timeline.
@@ -15,7 +16,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until all clients have finished, then drains the queues.
-pub(crate) async fn run(oracle: Oracle) {
+pub(crate) async fn run(oracle: Oracle, spans: Arc<MessageSpans>) {
     while oracle.phase() < Phase::Checking {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -45,6 +46,11 @@ pub(crate) async fn run(oracle: Oracle) {
         .messages
         .check_memory_queue(MEMORY_QUEUE, last_end);
     oracle.report_if_failed(Messages::NAME, verdict);
+    let steady_since = oracle.state().steady_state.began();
+    match spans.check(&[&durable[..], &[MEMORY_QUEUE]].concat(), steady_since) {
+        Ok(copies) => oracle.record(HOST, format_args!("{copies} copies have one final span")),
+        Err(description) => oracle.report_violation(MessageSpans::NAME, description),
+    }
     oracle.mark_drained();
 }
 
