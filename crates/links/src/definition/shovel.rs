@@ -206,7 +206,8 @@ impl Shovel {
             .then(|| name.clone())
     }
 
-    /// Returns whether the definition alone shows that messages would return to the source queue.
+    /// Returns whether the definition alone shows that messages would return to the source queue
+    /// without end. A shovel with a limit ends by itself, and can rewrite the messages of a queue.
     pub(super) fn feeds_its_source(&self) -> bool {
         let destination = match &self.destination {
             Destination::Queue { name, .. } => Some(name),
@@ -217,7 +218,8 @@ impl Shovel {
         };
         let sources: BTreeSet<_> = self.source_uris.iter().map(Uri::site).collect();
         let mut destinations = self.destination_uris.iter();
-        matches!(&self.source, Source::Queue { name, .. } if Some(name) == destination)
+        !self.has_limit()
+            && matches!(&self.source, Source::Queue { name, .. } if Some(name) == destination)
             && destinations.any(|uri| sources.contains(&uri.site()))
     }
 

@@ -203,4 +203,6 @@ fn shovel_into_its_source_is_parsed_but_not_allowed() {
         is_loop(json!({"dest-queue": null, "dest-exchange": exchange, "dest-exchange-key": "a"}))
     };
     assert!(through("") && !through("amq.direct") && !is_loop(json!({})));
+    let once = json!({"dest-queue": "a", "src-delete-after": "queue-length"});
+    assert!(!is_loop(once));
 }
