@@ -72,7 +72,7 @@ impl Observed {
     }
 
     /// Whether the user may read the link's status, given the tags that its routes require.
-    pub(super) fn is_visible(&self, node: &Node, access: &Access) -> bool {
+    fn is_visible(&self, node: &Node, access: &Access) -> bool {
         let table = node.metadata().table().read();
         access.is_monitor() || access.can_access_vhost(&table, &self.id.vhost)
     }
@@ -214,13 +214,9 @@ fn timestamp(seconds: u64) -> String {
 
 pub(super) async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
     let host = node.admin().forwarding().host();
-    let reports = node.admin().link_reports(PEER_TIMEOUT).await;
-    let by_link = reports
-        .into_iter()
-        .map(|((node, id), report)| (id, (node, report)));
     let mut reports: BTreeMap<LinkId, Vec<(NodeId, Report)>> = BTreeMap::new();
-    for (id, report) in by_link {
-        reports.entry(id).or_default().push(report);
+    for ((reporter, id), report) in node.admin().link_reports(PEER_TIMEOUT).await {
+        reports.entry(id).or_default().push((reporter, report));
     }
     let links = plan(host, vhost).await.into_iter();
     let observed = links.map(|(id, link)| {
