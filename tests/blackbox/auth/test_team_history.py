@@ -209,3 +209,16 @@ def test_former_administrator_keeps_only_the_part_that_a_team_may_see(team, othe
     assert team.names() == ["cap", f"of-{team.name}"]
     team.admin.delete("permissions", team.name, team.name)
     assert team.names() == []
+
+
+def test_undo_checks_a_binding_whose_end_is_removed_only_in_another_vhost(team, other):
+    team.admin.put("exchanges", other.name, "x", body={"type": "direct"})
+    binding = {"vhost": other.name, "source": "x", "destination": "amq.topic", "destination_type": "exchange", "routing_key": "k"}
+    team.set_tag("administrator")
+    team.api.post("definitions", body={"exchanges": [{"vhost": team.name, "name": "x", "type": "direct"}], "bindings": [binding]})
+    imported = team.newest()
+    team.set_tag("management")
+    team.permit(other.name, write="^$", read="^$")
+    assert team.refusal(imported)[0] == 401
+    team.permit(other.name)
+    assert len(team.undo(imported)["objects"]) == 2

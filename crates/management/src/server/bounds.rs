@@ -38,6 +38,7 @@ pub(crate) struct ResourceLimits {
     memory: Arc<Ledger>,
     imports: Arc<Semaphore>,
     plans: Arc<Semaphore>,
+    history_scans: Arc<Semaphore>,
 }
 
 impl ResourceLimits {
@@ -47,6 +48,7 @@ impl ResourceLimits {
             memory,
             imports: Arc::new(Semaphore::new(1)),
             plans: Arc::new(Semaphore::new(1)),
+            history_scans: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -54,6 +56,13 @@ impl ResourceLimits {
     /// teams may deploy at once, and the memory of a waiting request is already reserved.
     pub(crate) async fn acquire_plan_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
         let permit = self.plans.clone().acquire_owned().await;
+        permit.map_err(|_| Error::unavailable("the node is shutting down"))
+    }
+
+    /// Waits for the node's single permit to search the routing history for a user who is not an
+    /// administrator. Such users queue here, so administrators and applies never wait behind them all.
+    pub(crate) async fn acquire_history_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let permit = self.history_scans.clone().acquire_owned().await;
         permit.map_err(|_| Error::unavailable("the node is shutting down"))
     }
 

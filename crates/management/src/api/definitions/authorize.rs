@@ -6,7 +6,7 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use std::collections::BTreeSet;
 use warren_model::author::{ImportedAuthor, policy_key};
-use warren_model::command::Policy;
+use warren_model::command::{Binding, Policy};
 use warren_model::{Command, Definition};
 use warren_node::Node;
 
@@ -38,9 +38,9 @@ pub(crate) async fn authorize(
         if let Definition::Exchange(exchange) = definition
             && exchange.kind == "topic"
         {
-            new_topics.insert(&exchange.name);
+            new_topics.insert((&exchange.vhost, &exchange.name));
         } else if let Definition::Binding(binding) = definition
-            && new_topics.contains(&binding.source)
+            && new_topics.contains(&(&binding.vhost, &binding.source))
         {
             let user = &caller.principal;
             let check = || user.check_new_topic_binding(&node.metadata().table().read(), binding);
@@ -61,8 +61,19 @@ fn require_tag_for(caller: &Access, policy: &Policy) -> Result<(), Error> {
 async fn check_removals(node: &Node, caller: &Access, removed: &[Definition]) -> Result<(), Error> {
     let ends: BTreeSet<_> = removed
         .iter()
-        .filter_map(Definition::as_destination)
+        .filter_map(|definition| {
+            let vhost = match definition {
+                Definition::Exchange(exchange) => &exchange.vhost,
+                Definition::Queue(queue) => &queue.vhost,
+                _ => return None,
+            };
+            Some((vhost.clone(), definition.as_destination()?))
+        })
         .collect();
+    let loses_an_end = |binding: &Binding| {
+        let mut own = binding.ends().into_iter();
+        own.any(|end| ends.contains(&(binding.vhost.clone(), end)))
+    };
     for definition in removed {
         tokio::task::consume_budget().await;
         let command = match definition.clone() {
@@ -77,7 +88,7 @@ async fn check_removals(node: &Node, caller: &Access, removed: &[Definition]) ->
                 continue;
             }
             // A user who may delete an object thereby deletes its bindings.
-            Definition::Binding(binding) if binding.ends().iter().any(|end| ends.contains(end)) => {
+            Definition::Binding(binding) if loses_an_end(&binding) => {
                 continue;
             }
             Definition::Binding(binding) => Command::Unbind(binding),

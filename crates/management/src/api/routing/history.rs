@@ -4,6 +4,7 @@
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
+use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -26,6 +27,7 @@ const LIMIT_MAX: usize = 1000;
 /// Returns a page of the matching changes, or their net difference.
 pub(crate) async fn history(
     State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
     Extension(caller): Extension<Access>,
     parameters: QueryParams,
 ) -> Result<Json<RoutingHistory>, Error> {
@@ -45,7 +47,13 @@ pub(crate) async fn history(
         ));
     }
     filter.owner = owner_of(&node, &caller, filter.vhost.as_deref()).await?;
+    let permit = match filter.owner {
+        Some(_) => Some(bounds.acquire_history_permit().await?),
+        None => None,
+    };
     let response = node.metadata().read_changes(move |reader| {
+        // The query continues if the request ends.
+        let _permit = permit;
         let found = match is_diff {
             true => difference(reader, &filter, paging.offset)?,
             false => list(reader, &filter, paging)?,

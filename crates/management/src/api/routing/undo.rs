@@ -14,6 +14,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use warren_api_types::changes::{ChangedObject, RoutingUndo};
 use warren_node::{Node, UndoError, UndoReport};
 use warren_routing::changes::{ChangeOwner, ObjectPage, Ownership, SkipReason, UndoPlan};
@@ -30,9 +31,9 @@ pub(crate) async fn undo(
         .map_err(|_| Error::not_found(format!("no change '{id}' in the routing history")))?;
     let is_dry_run = parameters.flag("dry_run")?;
     // An administrator who repairs an accident does not wait for the plans of tenants.
-    let _permit = match owner_of(&node, &caller, None).await? {
+    let permit = match owner_of(&node, &caller, None).await? {
         Some(owner) => {
-            require_ownership(&node, id, owner).await?;
+            require_ownership(&node, &bounds, id, owner).await?;
             Some(bounds.acquire_plan_permit().await?)
         }
         None => None,
@@ -42,7 +43,15 @@ pub(crate) async fn undo(
         let plan = authorize(node.admin().plan_undo(id).await?).await?;
         return Ok(Json(describe(&node, plan).await));
     }
-    let describe = |plan| describe(&node, plan).map(Report);
+    // Other plans must not wait for the commit, or for pending deletions after it.
+    let permit = Mutex::new(permit);
+    let describe = |plan| {
+        let permit = permit.lock().take();
+        describe(&node, plan).map(|description| {
+            drop(permit);
+            Report(description)
+        })
+    };
     let Report(mut response) = node
         .admin()
         .undo(id, &access::current_actor(), authorize, describe)
@@ -55,8 +64,15 @@ pub(crate) async fn undo(
 }
 
 /// Precedes the plan, whose conflicts name objects. Another user's change seems not to exist.
-async fn require_ownership(node: &Node, id: u64, owner: ChangeOwner) -> Result<(), Error> {
+async fn require_ownership(
+    node: &Node,
+    bounds: &ResourceLimits,
+    id: u64,
+    owner: ChangeOwner,
+) -> Result<(), Error> {
+    let permit = bounds.acquire_history_permit().await?;
     let found = node.metadata().read_changes(move |history| {
+        let _permit = permit;
         let ownership = history.ownership(id, owner)?;
         Ok(ownership.ok_or_else(|| UndoError::missing(id, &history.retained())))
     });
