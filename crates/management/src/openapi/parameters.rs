@@ -5,11 +5,12 @@ use crate::route::schema::{Schema, choice, integer, pattern, range, text};
 
 /// The query parameters of every list.
 #[rustfmt::skip]
-pub(super) const LISTING: [Query; 7] = [
+pub(super) const LISTING: [Query; 8] = [
     Query::new("page", || integer().with("minimum", 1), "Page number, starting at 1"),
     Query::new("page_size", || range(1, 500), "Items per page, 1 to 500; default 100"),
     Query::text("name", "Filter by a substring of the name or by a regular expression; requires page"),
     Query::flag("use_regex", "Whether name is a regular expression"),
+    Query::flag("match_user", "Whether name also matches the user of a connection, channel or consumer"),
     Query::text("sort", "Field to sort by"),
     Query::flag("sort_reverse", "Reverse the sort order"),
     Query::text("columns", "Comma-separated fields to return"),

@@ -61,7 +61,7 @@ export class ChannelsView extends View {
   #listing = new Listing(this);
 
   load() {
-    return this.#listing.load(scope.narrow("channels"));
+    return this.#listing.load(scope.narrow("channels"), { match_user: true });
   }
 
   /** @param {Page<Channel>} page */

@@ -32,7 +32,7 @@ export class ConnectionsView extends View {
   #listing = new Listing(this);
 
   load() {
-    return this.#listing.load(scope.narrow("connections"));
+    return this.#listing.load(scope.narrow("connections"), { match_user: true });
   }
 
   /** @param {Page<Connection>} page */

@@ -13,7 +13,7 @@ export class ConsumersView extends View {
   #listing = new Listing(this);
 
   load() {
-    return this.#listing.load(scope.narrow("consumers"));
+    return this.#listing.load(scope.narrow("consumers"), { match_user: true });
   }
 
   /** @param {Page<Consumer>} page */

@@ -2,7 +2,7 @@
 //! RabbitMQ.
 //!
 //! A response is either the whole list or one page (`page`, `page_size`) of the items whose name
-//! matches (`name`, `use_regex`). It can be sorted (`sort`, `sort_reverse`) and restricted to some
+//! matches (`name`, `use_regex`, `match_user`). It can be sorted (`sort`, `sort_reverse`) and restricted to some
 //! fields (`columns`). Without `sort`, items are ordered by virtual host and then by name. Pages
 //! are numbered from 1. The first page may be empty; a page beyond the end is an error.
 //!
@@ -34,14 +34,10 @@ const PAGE_SIZE_MAX: usize = 500;
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Further fields that the name filter matches. Users recognize a connection by its client-provided
-/// name or its user, and a consumer also by its tag or queue.
-const NAME_ALIASES: [&str; 5] = [
-    "user_provided_name",
-    "user",
-    "channel_details.user",
-    "consumer_tag",
-    "queue.name",
-];
+/// name, and a consumer by its tag or queue.
+const NAME_ALIASES: [&str; 3] = ["user_provided_name", "consumer_tag", "queue.name"];
+/// The fields that it matches only with `match_user`, because scripts act on the rows that they find.
+const USER_FIELDS: [&str; 2] = ["user", "channel_details.user"];
 
 /// The pagination, sorting and column options of a list request.
 #[derive(Debug)]
@@ -50,6 +46,7 @@ pub(crate) struct Listing {
     sort: Vec<String>,
     reverse: bool,
     columns: Vec<String>,
+    matches_user: bool,
 }
 
 #[derive(Debug)]
@@ -92,6 +89,7 @@ impl Listing {
             sort: names("sort"),
             reverse: parameters.is_true("sort_reverse"),
             columns: names("columns"),
+            matches_user: parameters.is_true("match_user"),
         })
     }
 
@@ -142,7 +140,8 @@ impl Listing {
 
     /// Returns whether a row passes the name filter. `text_at` returns the row's field at a path.
     pub(crate) fn matches_row<'a>(&self, text_at: impl Fn(&str) -> Option<&'a str>) -> bool {
-        let mut aliases = NAME_ALIASES.into_iter().filter_map(&text_at);
+        let users = USER_FIELDS.into_iter().filter(|_| self.matches_user);
+        let mut aliases = NAME_ALIASES.into_iter().chain(users).filter_map(&text_at);
         self.matches_name(text_at("name").unwrap_or_default())
             || aliases.any(|alias| self.matches_name(alias))
     }
