@@ -44,6 +44,13 @@ def test_header_values_mean_the_same_everywhere(team: Site, tab: Tab) -> None:
     expect(messages.locator("article dd").last).to_have_text('"true"')
 
 
+def test_whole_number_in_a_setting_is_an_integer(team: Site, tab: Tab) -> None:
+    tab.go("queues")
+    tab.press("Add queue")
+    tab.submit(Name="q", Virtual_host=team.vhost, Arguments="x-max-length = 1e3")
+    assert repr(team.api.get("queues", team.vhost, "q")["arguments"]["x-max-length"]) == "1000"
+
+
 @pytest.mark.parametrize("key", [".", ".."])
 def test_binding_with_a_dot_segment_is_removed(team: Site, tab: Tab, key: str) -> None:
     team.channel.queue_declare("q")

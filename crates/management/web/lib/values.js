@@ -48,11 +48,11 @@ function parseKeeping(text, keepsSource) {
 
 /**
  * Parses the value in `name = value`. Text that is not valid JSON is a string.
- * @param {string} text @returns {unknown}
+ * @param {string} text @param {(json: string) => unknown} parse @returns {unknown}
  */
-export function readValue(text) {
+export function readValue(text, parse = parseExactly) {
   try {
-    return parseVerbatim(text);
+    return parse(text);
   } catch {
     return text;
   }

@@ -5,7 +5,7 @@
 import { h, withValue } from "../lib/dom.js";
 import { scope, vhosts } from "../lib/session.js";
 import { withoutUnit } from "../lib/units.js";
-import { readValue } from "../lib/values.js";
+import { parseVerbatim, readValue } from "../lib/values.js";
 import { button } from "./widgets.js";
 
 /** @param {string} label @param {Element} control */
@@ -103,12 +103,13 @@ export function splitPairs(text) {
  * @param {string} text
  * @param {(name: string) => string | undefined} [keyOf] Returns the setting that a name stands for,
  * if its value may have a unit.
+ * @param {(json: string) => unknown} [parse] By default, a whole number such as `1e3` is an integer.
  * @returns {Fields}
  */
-export function readPairs(text, keyOf) {
+export function readPairs(text, keyOf, parse) {
   const pairs = splitPairs(text).map(([name, value]) => [
     name,
-    withoutUnit(keyOf?.(name) ?? "", value) ?? readValue(value),
+    withoutUnit(keyOf?.(name) ?? "", value) ?? readValue(value, parse),
   ]);
   return Object.fromEntries(pairs);
 }
@@ -125,7 +126,7 @@ export const readDefinition = (text) => readPairs(text, (name) => name.replace(/
  * @param {string} text
  */
 export const readHeaders = (text) =>
-  readPairs(text, (name) => /^x-(cache-ttl|delay|delivery-delay)$/.exec(name)?.[1]);
+  readPairs(text, (name) => /^x-(cache-ttl|delay|delivery-delay)$/.exec(name)?.[1], parseVerbatim);
 
 /** @param {HTMLFormElement} form */
 export function valuesOf(form) {
