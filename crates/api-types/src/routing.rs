@@ -105,8 +105,8 @@ pub struct RoutedQueue {
     /// The length limit that the queue has reached. Present only if it therefore rejects publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<String>,
-    /// The largest body that the queue accepts now. Present only if it is not full, and rejects publishes
-    /// beyond `max-length-bytes`.
+    /// The largest body that the queue accepts now. Present only if it rejects publishes beyond
+    /// `max-length-bytes`, and has room. It also counts as full if its last publish was larger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub room_bytes: Option<u64>,
 }

@@ -155,6 +155,19 @@ def test_backlog_remedy_keeps_queues_that_catch_failures(node: Node, channel: Ch
     assert channel.exists("DESTINATION").message_count == 3000
 
 
+def test_full_queue_is_reported_until_its_messages_are_moved(node: Node, channel: Channel) -> None:
+    channel.queue_declare("DESTINATION")
+    channel.queue_declare("q", arguments={"x-max-length-bytes": 10, "x-overflow": "reject-publish"})
+    assert list(channel.confirms([channel.publish("", "q", b"1234567") for _ in range(3)]).values()).count("nack") == 2
+    queue = node.api().get("queues", "/", "q")
+    assert (queue["state"], queue["full"], queue["messages_refused"]) == ("running", True, 2)
+    assert "is full: it has room for 3 bytes" in warrenctl(node, "routing", "explain", "", "q").stdout
+    [finding] = findings(node, "queue-full")
+    for command in commands(finding):
+        warrenctl(node, "--yes", *command)
+    eventually(lambda: not findings(node, "queue-full"), TIMEOUT_S, "the finding clears")
+
+
 def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Channel) -> None:
     for queue in ("a", "b"):
         channel.queue_declare(queue, arguments={"x-dead-letter-exchnage": "dead"})

@@ -161,7 +161,8 @@ async fn http_queue_declaration_is_equivalent_to_amqp() {
         json!({"key": "max-length", "value": 10, "source": "argument"})
     );
     let expected = json!({
-        "memory": queue["memory"].as_u64().unwrap(), "paused": false, "oldest_message_age_ms": 0, "consumer_utilisation": 0.0, "consumer_capacity": 0.0,
+        "shard": queue["shard"].as_u64().unwrap(),
+        "memory": queue["memory"].as_u64().unwrap(), "paused": false, "full": false, "messages_refused": 0, "throttled": false, "oldest_message_age_ms": 0, "consumer_utilisation": 0.0, "consumer_capacity": 0.0,
         "message_bytes_ready": 0, "message_bytes_unacknowledged": 0, "message_bytes_persistent": 0, "messages_delayed": 0, "messages_dead_lettering": 0, "messages_parked": 0,
         "messages_details": {"rate": 0.0}, "messages_ready_details": {"rate": 0.0}, "messages_unacknowledged_details": {"rate": 0.0},
         "name": "a/b%", "vhost": "/", "type": "classic", "durable": true, "auto_delete": false, "exclusive": false, "arguments": arguments, "node": "node1",

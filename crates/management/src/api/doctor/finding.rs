@@ -55,6 +55,7 @@ pub(super) enum Check {
     BackupStale,
     ClockSkew,
     CertificateExpiring,
+    QueueFull,
     ConsumerStuck,
     RedeliveryLoop,
     GroupSkipLimit,

@@ -102,6 +102,20 @@ fn check_queue(
         let remedy = format!("Resume deliveries with {}.", run("queue resume"));
         report(Check::QueuePaused, counts.ready, problem, remedy);
     }
+    if gauges.is_full {
+        let problem = match gauges.refused {
+            0 => "is full, and refuses further publishes".to_owned(),
+            1 => "is full, and has refused 1 publish".to_owned(),
+            refused => format!("is full, and has refused {refused} publishes"),
+        };
+        let remedy = format!(
+            "Start more consumers, or raise the length limit that {} lists. To keep the messages \
+             elsewhere, use {}.",
+            run("queue show"),
+            command("message move", vhost, &[name, "DESTINATION"])
+        );
+        report(Check::QueueFull, gauges.refused, problem, remedy);
+    }
     if gauges.parked > 0 {
         let parked = count(gauges.parked, "parked message");
         let problem = format!("has {parked} that could not be dead-lettered");

@@ -47,20 +47,27 @@ struct BoundedQueue {
 
 impl BoundedQueue {
     fn describe_room(&self, counts: &MessageCounts, stats: &QueueStats, queue: &mut RoutedQueue) {
+        let gauges = stats.details();
         // With a limit of zero, a consumer can still take a message at once.
-        if counts.ready == 0 && counts.consumers > 0 {
+        if counts.ready == 0 && counts.consumers > 0 && !gauges.is_full {
             return;
         }
-        let bytes = stats.details().ready_bytes;
-        let length = self.settings.length_max.filter(|max| counts.ready >= *max);
-        let size = self.settings.bytes_max.filter(|max| bytes >= *max);
-        let length = length.map(|max| format!("max-length {max}"));
-        queue.full = length.or(size.map(|max| format!("max-length-bytes {max}")));
-        queue.room_bytes = self
-            .settings
-            .bytes_max
-            .filter(|_| queue.full.is_none())
-            .map(|max| max - bytes);
+        let QueueSettings {
+            length_max,
+            bytes_max,
+            ..
+        } = self.settings;
+        let room = bytes_max.map(|max| max.saturating_sub(gauges.ready_bytes));
+        let is_at_length = length_max.is_some_and(|max| counts.ready + gauges.delayed >= max);
+        let length = length_max.map(|max| format!("max-length {max}"));
+        let size = bytes_max.map(|max| format!("max-length-bytes {max}"));
+        // The leader also knows the size of the last refused publish, and its pending dead letters.
+        if is_at_length || room == Some(0) || gauges.is_full {
+            queue.full = size.filter(|_| !is_at_length).or(length);
+        }
+        // The size of delayed messages is not reported, so their queue's room is only an upper bound.
+        let is_known = !gauges.is_full || gauges.delayed == 0;
+        queue.room_bytes = room.filter(|room| *room > 0 && !is_at_length && is_known);
     }
 }
 

@@ -50,6 +50,7 @@ pub(crate) fn put_details(
         ("messages_delayed", details.delayed),
         ("messages_dead_lettering", details.dead_lettering),
         ("messages_parked", details.parked),
+        ("messages_refused", details.refused),
         ("oldest_message_age_ms", details.oldest_age_ms),
     ] {
         fields.put(name, || number);
@@ -73,6 +74,7 @@ pub(crate) fn put_details(
         fields.put("messages_ungrouped", || groups.ungrouped);
     }
     fields.put("paused", || details.paused);
+    fields.put("full", || details.is_full);
     fields.put("throttled", || details.is_throttled);
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || details.consumer_capacity());

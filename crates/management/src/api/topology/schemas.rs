@@ -53,6 +53,8 @@ pub(crate) fn queue() -> Schema {
         .explained("messages_waiting_for_group", integer(), "Scanned messages that wait behind the first of their group")
         .explained("messages_ungrouped", integer(), "Messages that the current leader has delivered without a group key")
         .explained("paused", boolean(), "Whether an operator has paused deliveries")
+        .explained("full", boolean(), "Whether a length limit refuses any publish, or one as large as the last refused one")
+        .explained("messages_refused", integer(), "Publishes that the current leader has refused")
         .explained("throttled", boolean(), "Whether the delivery rate holds ready messages back")
         .explained("rules", array(setting), "The effective settings, each with its source")
         .named("Queue")

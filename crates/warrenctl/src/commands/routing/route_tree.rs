@@ -168,8 +168,9 @@ fn result(response: &Explanation) -> String {
         let name = quoted(&queue.name);
         if let Some(room) = queue.room_bytes {
             let room = output::count(room as usize, "byte");
+            let state = queue.full.as_ref().map_or("", |_| "is full: it ");
             return Some(format!(
-                " Queue {name} has room for {room}, and rejects a larger message."
+                " Queue {name} {state}has room for {room}, and rejects a larger message."
             ));
         }
         let limit = cell_of(queue.full.as_ref()?);

@@ -35,6 +35,7 @@ const COLUMNS: [&str; 11] = [
     "arguments",
 ];
 const PARKED: &str = "messages_parked";
+const FULL: &str = "full";
 /// Further columns of the tables for people. Scripts may rely on the columns of the other formats.
 const TABLE_COLUMNS: [&str; 3] = ["shard", "type", PARKED];
 const WIDE_ONLY: [&str; 4] = ["exclusive", "auto_delete", "arguments", PARKED];
@@ -317,7 +318,7 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
     if matches!(context.format, Format::Table | Format::Wide) && !context.quiet {
         columns.extend(TABLE_COLUMNS);
     }
-    let mut response = context.fetch_printed_fields(&path, &columns, &["name", PARKED])?;
+    let mut response = context.fetch_printed_fields(&path, &columns, &["name", PARKED, FULL])?;
     if let (Some(pattern), Some(rows)) = (&options.pattern, response.as_array_mut()) {
         rows.retain(|row| {
             row["name"]
@@ -335,6 +336,13 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
     context.print_narrowed_list(&response, &path, &columns, &wide_only)?;
     // The column would leave too little room for the names.
     let rows = response.as_array().into_iter().flatten();
+    let full = rows.clone().filter(|row| row[FULL] == true).count();
+    if full > 0 && matches!(context.format, Format::Table | Format::Wide) {
+        let subject = output::count_as(full, "queue is", "queues are");
+        context.print_status(&format!(
+            "{subject} full; `warrenctl doctor` has the details"
+        ));
+    }
     let with_parked = rows
         .filter(|row| row[PARKED].as_u64().is_some_and(|parked| parked > 0))
         .count();
