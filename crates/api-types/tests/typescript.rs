@@ -5,8 +5,8 @@
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 use warren_api_types::{
-    changes, cluster, definitions, doctor, history, links, login, queues, ring, routing, topology,
-    traffic,
+    changes, cluster, definitions, doctor, history, links, login, queues, ring, routing, top,
+    topology, traffic,
 };
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../management/web/api.d.ts");
@@ -36,7 +36,7 @@ fn declarations() -> String {
     generator.subschema_for::<(links::Shovel, links::FederationLink, links::Upstream)>();
     generator.subschema_for::<links::LinkBacklog>();
     generator.subschema_for::<(queues::Stream, queues::BulkResult, history::History)>();
-    generator.subschema_for::<queues::BlockedGroup>();
+    generator.subschema_for::<(queues::BlockedGroup, queues::UnackedMessage, top::Top)>();
     generator.subschema_for::<(login::Session, login::AllowedNames, doctor::Verdict)>();
     generator.subschema_for::<(topology::Topology, topology::PolicyPreview)>();
     generator.subschema_for::<(traffic::ExchangeTraffic, traffic::WatchedMessages)>();

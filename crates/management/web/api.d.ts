@@ -96,6 +96,7 @@ export type Queue = QueueOrExchange &
     state: string;
     node: string | null;
     members?: string[];
+    shard?: number;
     consumers?: number;
     consumer_capacity?: number;
     memory?: number;
@@ -806,6 +807,26 @@ export type StreamReader = {
   next_offset: number;
   offset_lag: number;
 };
+export type Top = {
+  by: string;
+  rows: TopRow[];
+  total: TopRow;
+  silent_nodes: string[];
+  unavailable_shards: number[];
+};
+export type TopRow = {
+  vhost?: string;
+  name?: string;
+  shard?: number;
+  leader?: string;
+  connections?: number;
+  publish_rate?: number;
+  deliver_rate?: number;
+  bytes_in_rate?: number;
+  bytes_out_rate?: number;
+  messages?: number;
+  consumers?: number;
+};
 export type Topology = {
   binding_count: number;
   exchange_count: number;
@@ -832,6 +853,14 @@ export type TopologyExchange = {
   messages: number;
   end_count: number;
   ends: TopologyDestination[];
+};
+export type UnackedMessage = {
+  age_ms: number;
+  delivery_count: number;
+  payload_bytes: number;
+  consumer: string | null;
+  connection: string | null;
+  user: string | null;
 };
 export type UnavailableShards = {
   shards: number;

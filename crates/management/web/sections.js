@@ -31,6 +31,13 @@ export const GROUPS = [
       icon: "M6 2h4v4h4v4h-4v4H6v-4H2V6h4z",
     },
     {
+      name: "top",
+      title: "Top",
+      all: async () => (await import("./views/top.js")).TopView,
+      tags: ["monitoring"],
+      icon: "M3 14V2M8 14V7M13 14v-3",
+    },
+    {
       name: "queues",
       title: "Queues",
       all: async () => (await import("./views/queues.js")).QueuesView,
@@ -138,7 +145,6 @@ export const GROUPS = [
       name: "definitions",
       title: "Definitions",
       all: async () => (await import("./views/definitions.js")).DefinitionsView,
-      tags,
       icon: "M3 2h6l4 4v8H3zM9 2v4h4",
     },
     {

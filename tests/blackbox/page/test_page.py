@@ -29,7 +29,7 @@ VIEWS = {
     "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
     "links": (["links"], "Federation upstreams"), "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
     "permissions": (["permissions"], ".*"), "definitions": (["definitions"], "dry run"), "log": (["log"], "INFO"),
-    "retained": (["retained"], "No retained message"),
+    "retained": (["retained"], "No retained message"), "top": (["top"], "Total: "),
 }
 #: The shop's messages a second. Of the five of a round, three reach three queues with consumers, and two reach two.
 RATES = {"publish": shop.A_SECOND, "deliver": shop.A_SECOND * (3 * 3 + 2 * 2) / 5}

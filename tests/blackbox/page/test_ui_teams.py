@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable
 
 import pytest
@@ -9,6 +11,7 @@ from playwright.sync_api import expect
 
 from amqp import Connection
 from browser import Tab
+from launcher import Cluster
 from links import Site, shovel
 from targets import HOST
 
@@ -35,6 +38,7 @@ def test_connections_are_filtered_by_user(team: Site, tab: Tab) -> None:
         tab.go("connections")
         tab.main.get_by_role("searchbox").fill("membe")
         expect(tab.rows().locator("[data-title='User name']")).to_have_text(["member"])
+        assert team.api.request("GET", "connections", query="page=1&name=membe")[1]["items"] == []
 
 
 def test_policymaker_sees_only_the_shovels_of_own_vhosts(team: Site, vhost: str, new_tab: Callable[..., Tab]) -> None:
@@ -58,3 +62,22 @@ def test_demoted_administrator_loses_the_menu_without_navigating(team: Site, new
     team.api.put("users", "member", body=stored | {"tags": "management"})
     expect(tab.page.get_by_role("link", name="Permissions")).to_have_count(0)
     expect(tab.main).to_contain_text("you do not have access to it")
+
+
+def test_member_exports_the_vhost_and_undoes_own_changes(cluster: Cluster, team: Site, new_tab: Callable[..., Tab]) -> None:
+    team.channel.queue_declare("q")
+    cluster.api(1, "member", "p").post("bindings", team.vhost, "e", "amq.topic", "q", "q", body={"routing_key": "mistake"})
+    tab = new_tab().log_in("member", "p")
+    expect(tab.page.get_by_role("link", name="Top", exact=True)).to_have_count(0)
+    tab.go("queues", team.vhost, "q")
+    changes = tab.card("Your changes").get_by_role("listitem")
+    expect(changes).to_have_text([re.compile("binding.declare")])
+    tab.destroy("Undo", "Undo change", changes)
+    expect(tab.card("Bindings")).not_to_contain_text("mistake")
+
+    tab.go("definitions")
+    expect(tab.card("Import definitions")).to_have_count(0)
+    with tab.page.expect_download() as download:
+        tab.press("Download broker definitions")
+    assert [queue["name"] for queue in json.loads(download.value.path().read_text())["queues"]] == ["q"]
+    tab.shoot_both("definitions-of-member")

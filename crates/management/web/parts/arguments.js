@@ -17,6 +17,8 @@ export const QUEUE_ARGUMENTS = [
   "x-dead-letter-exchange",
   "x-dead-letter-routing-key",
   "x-delivery-limit",
+  "x-delivery-rate",
+  "x-delivery-burst",
   "x-max-priority",
   "x-single-active-consumer",
   "x-group-by",

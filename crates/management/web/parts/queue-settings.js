@@ -49,11 +49,21 @@ export async function missingExchanges(vhost, names) {
   return candidates.filter((_, index) => !found[index]);
 }
 
-/** @param {Queue} queue @param {"exchange" | "routing-key"} part */
-export function deadLetterSetting({ rules }, part) {
-  const setting = rules?.find(({ key }) => key === `dead-letter-${part}`);
+/** Returns the effective value as text. @param {Queue} queue @param {string} wanted */
+function settingOf({ rules }, wanted) {
+  const setting = rules?.find(({ key }) => key === wanted);
   return setting && plain(setting.value);
 }
+
+/** Describes the effective delivery rate, if the queue has one. @param {Queue} queue */
+export function deliveryRate(queue) {
+  const [rate, burst] = [settingOf(queue, "delivery-rate"), settingOf(queue, "delivery-burst")];
+  if (rate === undefined) return false;
+  return `${rate.includes("/") ? rate : `${rate}/s`}${burst ? `, in bursts of up to ${burst}` : ""}`;
+}
+
+/** @param {Queue} queue @param {"exchange" | "routing-key"} part */
+export const deadLetterSetting = (queue, part) => settingOf(queue, `dead-letter-${part}`);
 
 /** @param {Queue} queue @param {string[]} missing Exchanges that do not exist. */
 export function deadLetters(queue, missing) {

@@ -1,4 +1,5 @@
-// The routing history of a queue or an exchange, which administrators can also undo.
+// The routing history of a queue or an exchange, with undo. Administrators see all changes, and
+// other users their own.
 
 /** @import { ChangedObject, RoutingChange, RoutingHistory, RoutingUndo } from "../api.js" */
 /** @import { Impact } from "./confirmation.js" */
@@ -32,7 +33,7 @@ export class ObjectHistory {
 
   async reload() {
     this.#isStale = true;
-    if (this.#isLoading || !has("administrator")) return;
+    if (this.#isLoading) return;
     this.#isLoading = true;
     while (this.#isStale) {
       this.#isStale = false;
@@ -70,14 +71,16 @@ export class ObjectHistory {
   }
 
   card() {
-    if (!has("administrator")) return undefined;
+    const [title, none] = has("administrator")
+      ? ["History", "No recorded changes."]
+      : ["Your changes", "You have made no recorded changes."];
     const page = this.#page;
-    if (this.#failure || !page) return card("History", empty(this.#failure || "Searching…"));
+    if (this.#failure || !page) return card(title, empty(this.#failure || "Searching…"));
     const older = page.next_before;
     const items = page.changes.map((change) => item(change, this.kind));
-    const rows = items.length ? h("ol", "changes", items) : empty("No recorded changes.");
+    const rows = items.length ? h("ol", "changes", items) : empty(none);
     return card(
-      "History",
+      title,
       [rows, page.truncated && empty(`Changes before #${page.oldest_id} are no longer kept.`)],
       !!this.#before && button("Newest changes", () => this.#turnTo()),
       !!older && button("Older changes", () => this.#turnTo(older)),

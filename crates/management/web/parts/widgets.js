@@ -117,6 +117,7 @@ const ARGUMENT_LABELS = {
   "x-overflow": "Ovfl",
   "x-dead-letter-exchange": "DLX",
   "x-dead-letter-routing-key": "DLK",
+  "x-delivery-rate": "Rate",
   "x-max-priority": "Pri",
   "x-single-active-consumer": "SAC",
   "alternate-exchange": "AE",

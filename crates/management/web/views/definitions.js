@@ -1,10 +1,10 @@
 // Exports definitions to a file, and imports them after a dry run.
 
 /** @import { ImportReport, ObjectCounts } from "../api.js" */
-import { post, send } from "../lib/api.js";
+import { path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, reason } from "../lib/format.js";
-import { loadSession, scope, session } from "../lib/session.js";
+import { has, loadSession, scope, session, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { actionButton, openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
@@ -37,27 +37,16 @@ export class DefinitionsView extends View {
   render({ target, scopeName }) {
     const onchange = (/** @type {Event} */ event) =>
       this.#startDryRun(/** @type {HTMLInputElement} */ (event.target));
+    if (!has("administrator"))
+      return [heading("Definitions", "In RabbitMQ's format"), teamExport()];
     return [
       heading("Definitions", `Definitions of ${scopeName}, in RabbitMQ's format`),
       h(
         "div",
         "columns",
-        card(
-          "Export definitions",
-          h(
-            "div",
-            "stack padded",
-            h(
-              "p",
-              "",
-              "The file contains everything except messages. A cluster-wide export includes password hashes, so store it securely.",
-            ),
-            h(
-              "div",
-              "",
-              actionButton("Download broker definitions", () => download(target)),
-            ),
-          ),
+        exportCard(
+          "The file contains everything except messages. A cluster-wide export includes password hashes, so store it securely.",
+          target,
         ),
         card(
           "Import definitions",
@@ -145,6 +134,23 @@ export class DefinitionsView extends View {
       },
     });
   }
+}
+
+/** Other users than administrators can export the topology of one virtual host. */
+function teamExport() {
+  const vhost = scope.isMixed() ? undefined : (scope.get() ?? vhosts()[0]);
+  if (vhost === undefined) return notice("accent", "Select a virtual host to export it");
+  const text = `The file contains the exchanges, queues, bindings and policies of ${vhost}.`;
+  return exportCard(text, path`definitions/${vhost}`);
+}
+
+/** @param {string} text @param {string} target */
+function exportCard(text, target) {
+  const action = actionButton("Download broker definitions", () => download(target));
+  return card(
+    "Export definitions",
+    h("div", "stack padded", h("p", "", text), h("div", "", action)),
+  );
 }
 
 /** @param {ImportReport} report */

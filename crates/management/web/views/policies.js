@@ -42,6 +42,8 @@ const KINDS = [
       ...LIMIT_KEYS,
       "dead-letter-exchange",
       "dead-letter-routing-key",
+      "delivery-rate",
+      "delivery-burst",
       "group-by",
       "alternate-exchange",
       "federation-upstream-set",

@@ -1,6 +1,6 @@
 // The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
-/** @import { BindingRow, BlockedGroup, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
+/** @import { BindingRow, BlockedGroup, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream, UnackedMessage } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, percent, rate } from "../lib/format.js";
@@ -12,6 +12,7 @@ import { DelayedMessages } from "../messages/delayed.js";
 import { groupsCard, loadGroups } from "../messages/groups.js";
 import { Messages } from "../messages/head.js";
 import { StreamBrowser } from "../messages/stream-browser.js";
+import { loadUnacked, unackedCard } from "../messages/unacked.js";
 import { previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
@@ -25,6 +26,7 @@ import {
 import {
   deadLetterSetting,
   deadLetters,
+  deliveryRate,
   missingExchanges,
   settingsCard,
 } from "../parts/queue-settings.js";
@@ -55,6 +57,7 @@ import {
  * @property {QuorumStatus | undefined} replicas
  * @property {RunningStream | undefined} stream
  * @property {BlockedGroup[] | string | false} groups False if it has none that the user may read.
+ * @property {UnackedMessage[] | string | false} unacked False for a stream, or if the user may not read.
  * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
 
@@ -106,12 +109,16 @@ export class QueueView extends View {
     if (!queue.messages_delayed) this.#delayed.clear();
     if (!stream || !allowed.read.includes(name)) this.#stream.stop();
     const isGrouped = queue.groups_blocked !== undefined;
-    const groups = isGrouped && isReadable(queue, allowed) && (await loadGroups(queue));
-    return { groups, queue, history, bindings, allowed, replicas, missing, stream };
+    const reads = isReadable(queue, allowed);
+    const [groups, unacked] = await Promise.all([
+      reads && isGrouped && loadGroups(queue),
+      reads && !stream && loadUnacked(queue),
+    ]);
+    return { groups, unacked, queue, history, bindings, allowed, replicas, missing, stream };
   }
 
   /** @param {Data} data */
-  render({ groups, queue, history, bindings, allowed, replicas, missing, stream }) {
+  render({ groups, unacked, queue, history, bindings, allowed, replicas, missing, stream }) {
     const reads = isReadable(queue, allowed);
     const about = [
       `Queue in ${queue.vhost}`,
@@ -133,6 +140,12 @@ export class QueueView extends View {
           "warn",
           "The queue is paused",
           "It accepts messages but does not deliver any until it is resumed.",
+        ),
+      queue.throttled &&
+        notice(
+          "accent",
+          "The queue is throttled",
+          `Messages wait for its delivery rate of ${deliveryRate(queue)}.`,
         ),
       this.#findings.about({ vhost: queue.vhost, queue: queue.name }),
       traffic(this, QUEUE_RATES, queue, history),
@@ -158,6 +171,7 @@ export class QueueView extends View {
       reads &&
         !!queue.messages_parked &&
         this.#parked.card("Parked messages", parkedActions(queue, allowed)),
+      unacked !== false && unackedCard(queue, unacked),
       groups !== false && groupsCard(queue, groups),
       consumersCard(queue.consumer_details ?? []),
       this.#bindings.card("Bindings", bindings, allowed),
@@ -196,6 +210,7 @@ function details(queue, missing) {
     "Message body bytes": queue.type !== "stream" && bytes(queue.message_bytes),
     Consumers: number(queue.consumers),
     "Consumer capacity": queue.type !== "stream" && percent(queue.consumer_capacity),
+    "Delivery rate": deliveryRate(queue),
     Acknowledged: rated("ack"),
     Redelivered: rated("redeliver"),
     "Dead-lettered": rated("dead_letter"),

@@ -44,6 +44,7 @@ export class QueuesView extends View {
         { title: "Type", cell: (q) => q.type, sort: "type", wide: true },
         { title: "Features", cell: features, wide: true },
         { title: "Node", cell: (q) => q.node, sort: "node", wide: true },
+        { title: "Shard", cell: (q) => q.shard ?? "–", sort: "shard", wide: true },
         { title: "State", cell: queueState, sort: "state", wide: page.items.every(isUnhindered) },
         { title: "Ready", count: (q) => q.messages_ready, sort: "messages_ready" },
         {
