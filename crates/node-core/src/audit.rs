@@ -10,7 +10,6 @@
 //! Changes also go to the operator log, except for the declarations and bindings that AMQP, MQTT and
 //! STOMP clients make as part of their normal work.
 
-use crate::auth::principal::Principal;
 use crate::spans;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -46,7 +45,7 @@ pub struct Actor {
     /// The protocol: `amqp`, `mqtt`, `stomp`, `stream`, `http`, or `local` for the node's local socket,
     /// in which case `user` is the operating system user.
     pub via: &'static str,
-    /// The [`Principal::owning_backend`], by which the routing history finds a user's own changes.
+    /// The [`Via::backend`], by which the routing history finds a user's own changes.
     pub backend: Option<Cow<'static, str>>,
 }
 
@@ -61,14 +60,6 @@ impl Actor {
             },
             via,
             backend: None,
-        }
-    }
-
-    /// Returns the actor of a client that has logged in.
-    pub fn of_principal(user: &Principal, peer: SocketAddr, via: &'static str) -> Self {
-        Self {
-            backend: user.owning_backend().map(Cow::Borrowed),
-            ..Self::of_client(user.name(), peer, via)
         }
     }
 
@@ -688,8 +679,8 @@ mod tests {
 
     #[test]
     fn forwarded_peer_names_protocol() {
-        let user = Principal::internal("u");
-        let actor = Actor::of_principal(&user, ([10, 0, 0, 1], 5).into(), "mqtt");
+        let mut actor = Actor::of_client("u", ([10, 0, 0, 1], 5).into(), "mqtt");
+        actor.backend = Some(Via::INTERNAL.into());
         let [old, new] = [FeatureLevel::OLDEST_SERVED, FeatureLevel::CHANGE_OWNERS]
             .map(|level| actor.forwarded_peer(level));
         assert_eq!(old, "mqtt 10.0.0.1:5");

@@ -282,7 +282,7 @@ impl HttpLogin {
             true => VIA_LOCAL,
             false => VIA_HTTP,
         };
-        Actor::of_principal(&self.principal, self.peer, via)
+        self.principal.actor(self.peer, via)
     }
 }
 

@@ -113,7 +113,7 @@ impl ClientIdentity {
 
     /// Returns the client's identity for the audit log.
     pub(super) fn actor(&self) -> Actor {
-        Actor::of_principal(&self.principal, self.peer, self.via)
+        self.principal.actor(self.peer, self.via)
     }
 
     /// Records a permission refusal in the audit log, unless it is provisional, and returns it.

@@ -13,7 +13,9 @@
 
 use super::decisions::Decisions;
 use super::permissions::PatternCache;
+use crate::audit::Actor;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -220,6 +222,14 @@ impl Principal {
         match self.is_internal() {
             true => Some(INTERNAL_BACKEND),
             false => (!self.is_preauthenticated()).then_some(self.backend),
+        }
+    }
+
+    /// Returns the user as the audit log and the routing history record it.
+    pub fn actor(&self, peer: SocketAddr, via: &'static str) -> Actor {
+        Actor {
+            backend: self.owning_backend().map(Into::into),
+            ..Actor::of_client(self.name(), peer, via)
         }
     }
 
