@@ -150,11 +150,12 @@ def test_tools_do_not_take_a_throttled_queue_for_an_empty_one(cluster, channel):
     printed = warrenctl(cluster.nodes[0], "message", "consume", queue, "--until-empty", "-o", "json").stdout
     assert [json.loads(line)["payload"] for line in printed.splitlines()] == list("012345")
 
-    source, target = filled(channel, 6, {"x-delivery-rate": 10}), filled(channel, 0, {})
+    # A shovel ends after its source has been empty for two seconds.
+    source, target = filled(channel, 2, {"x-delivery-rate": "1/3s"}), filled(channel, 0, {})
     shovel = {"src-uri": "amqp://", "src-queue": source, "dest-uri": "amqp://", "dest-queue": target, "src-delete-after": "queue-length"}
     cluster.api(1).put("parameters", "shovel", "/", source, body={"value": shovel})
     eventually(lambda: not cluster.api(1).get("parameters", "shovel"), TIMEOUT_S, "the shovel has finished")
-    assert len(channel.bodies(target)) == 6
+    assert len(channel.bodies(target)) == 2
 
 
 def test_moves_take_no_tokens(cluster, channel):
@@ -171,6 +172,7 @@ def test_doctor_does_not_call_a_throttled_backlog_unattended(cluster, channel):
     leader = details(cluster, throttled)["node"]
     successor = next(node["name"] for node in cluster.api(1).get("nodes") if node["name"] != leader)
     warrenctl(cluster.nodes[0], "queue", "transfer-leader", throttled, successor, "--wait")
+    assert channel.get(throttled) is None
     assert_throttled(cluster, throttled, ready=1000)
     named = eventually(lambda: {row.get("queue") for row in cluster.api(1).get("doctor")["findings"]} & {throttled, unattended}, TIMEOUT_S)
     assert named == {unattended}

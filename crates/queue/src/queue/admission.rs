@@ -77,7 +77,10 @@ impl Queue {
             None => self.admit_within_limits(record, now_ms),
             Some(rule) => self.admit_unless_duplicate(record, rule, now_ms),
         };
-        if !admission.is_confirmed() {
+        // The broker itself retries dead letters and moved messages, as often as it takes.
+        if !admission.is_confirmed()
+            && !RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED)
+        {
             self.refusals.get_or_insert_default().count += 1;
         }
         if admission != Admission::Accepted && has_spans(record) {
@@ -164,7 +167,12 @@ impl Queue {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
-        self.refusals.get_or_insert_default().unfit_bytes = Some(metadata.body_bytes);
+        // A message that exceeds a limit by itself says nothing about the room for others.
+        let unfit_bytes = match self.settings.exceeds_limits(1, bytes) {
+            true => 1,
+            false => metadata.body_bytes,
+        };
+        self.refusals.get_or_insert_default().unfit_bytes = Some(unfit_bytes);
         // A moved message stays in its source and is retried. Each try would leave a dead letter.
         let flags = RecordFlags::of(record);
         if self.settings.overflow != Overflow::RejectPublishDlx

@@ -137,6 +137,7 @@ impl Queue {
             .flatten()
         else {
             self.flow.get_empty += 1;
+            self.record_denial();
             self.consumers.record_poll(context.now_ms());
             return false;
         };
@@ -203,6 +204,7 @@ impl Queue {
             self.deliver_ready(context);
             self.dispatch_with_permits(context);
         }
+        self.record_denied_consumer();
         self.return_unused_reservations(context);
     }
 

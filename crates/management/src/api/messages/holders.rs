@@ -18,8 +18,13 @@ pub(super) struct Holder {
 pub(super) async fn describe(
     node: &Node,
     (vhost, access): (&str, &Access),
-    ids: BTreeSet<ConsumerId>,
+    mut ids: BTreeSet<ConsumerId>,
 ) -> BTreeMap<ConsumerId, Holder> {
+    // After a restart of its node, a session's number may belong to any other connection.
+    ids.retain(|ConsumerId { session, .. }| {
+        let table = node.metadata().table().read();
+        table.live_incarnation(session.node) == Some(session.incarnation)
+    });
     let sessions: Vec<SessionId> = ids.iter().map(|id| id.session).collect();
     let connections = node
         .admin()
@@ -27,7 +32,7 @@ pub(super) async fn describe(
         .await;
     let (mut by_number, mut tags) = (BTreeMap::new(), BTreeMap::new());
     for (node, listed) in &connections.responses {
-        // After a restart of its node, a number may belong to any other connection.
+        // The routing table may not know of a restart yet.
         for connection in listed.iter().filter(|connection| connection.vhost == vhost) {
             let key = (*node, connection.number);
             by_number.insert(key, connection);

@@ -19,8 +19,8 @@ use warren_model::mutant;
 
 /// How late a token may be taken without delaying the following ones.
 const LATENESS_MS: u64 = 20;
-/// A queue with a backlog counts as throttled for this long after it had no token. At a high rate, it
-/// has a new one at almost any moment.
+/// A queue that has denied a delivery counts as throttled until this long after its next token. At a
+/// high rate, it has a new one at almost any moment.
 const THROTTLED_MS: u64 = 1000;
 
 /// The tokens of one queue. All times are monotonic milliseconds.
@@ -32,9 +32,9 @@ pub(in crate::queue) struct TokenBucket {
     refilled_ms: u64,
     /// Until when the bucket may exceed its burst.
     forgives_until_ms: u64,
-    /// Until when the bucket counts as recently empty.
+    /// Until when a denied delivery makes the queue count as throttled.
     throttled_until_ms: u64,
-    /// Whether the queue's timer is set for the next token.
+    /// Whether the queue itself delays the next delivery: it waits for a token, an answer or the disk.
     is_awaited: bool,
 }
 
@@ -69,9 +69,6 @@ impl TokenBucket {
         debug_assert!(self.has_token(), "delivery without a token");
         self.level = self.level.saturating_sub(self.rate.period_ms());
         self.forgives_until_ms = now_ms + self.next_token_in_ms() + LATENESS_MS;
-        if !self.has_token() {
-            self.throttled_until_ms = now_ms + THROTTLED_MS;
-        }
     }
 
     #[inline]
@@ -90,6 +87,7 @@ impl TokenBucket {
             / u128::from(self.rate.period_ms());
         self.level = level.min((rate.burst() * rate.period_ms()).into()) as u64;
         self.forgives_until_ms = self.forgives_until_ms.min(self.refilled_ms + LATENESS_MS);
+        self.throttled_until_ms = self.throttled_until_ms.min(self.refilled_ms + THROTTLED_MS);
         self.rate = rate;
     }
 }
@@ -137,26 +135,47 @@ impl Queue {
         }
     }
 
+    /// Ends a dispatch, which may have left a free consumer without a message.
+    #[inline]
+    pub(super) fn record_denied_consumer(&mut self) {
+        if !self.has_token() && self.consumers.next_in_turn().is_some() {
+            self.record_denial();
+        }
+    }
+
+    /// Records that a consumer or get has received no message, if the rate is the reason.
+    pub(super) fn record_denial(&mut self) {
+        if let Some(bucket) = &mut self.bucket
+            && !bucket.has_token()
+            && self.ready.len() > 0
+        {
+            bucket.throttled_until_ms =
+                bucket.refilled_ms + bucket.next_token_in_ms() + THROTTLED_MS;
+        }
+    }
+
     /// Ends a tick. Returns the time of the next token, if messages and consumers wait for it.
     #[inline]
     pub(in crate::queue) fn schedule_token(&mut self, now_ms: u64) -> Option<u64> {
+        let lacks_token = !self.bucket.as_ref()?.has_token();
+        let is_held_up = self.permit_wait.until_ms.is_some()
+            || self.consumers.reservations_due_ms().is_some()
+            || self.awaits_horizon()
+            || !self.awaited().is_empty();
+        let is_awaited =
+            (lacks_token || is_held_up) && self.ready.len() > 0 && self.consumers.len() > 0;
         let bucket = self.bucket.as_mut()?;
-        let is_awaited = !bucket.has_token() && self.ready.len() > 0 && self.consumers.len() > 0;
-        if std::mem::replace(&mut bucket.is_awaited, is_awaited) && bucket.has_token() {
-            // The delivery may still need a permit or a disk read.
+        if std::mem::replace(&mut bucket.is_awaited, is_awaited) && !lacks_token {
+            // A consumer may be about to acknowledge its last message.
             bucket.forgives_until_ms = bucket.refilled_ms + LATENESS_MS;
-            bucket.throttled_until_ms = bucket.refilled_ms + THROTTLED_MS;
         }
-        (is_awaited && !mutant!(TokenUnscheduled)).then(|| now_ms + bucket.next_token_in_ms())
+        let needs_timer = is_awaited && lacks_token && !mutant!(TokenUnscheduled);
+        needs_timer.then(|| now_ms + bucket.next_token_in_ms())
     }
 
-    /// Whether the rate holds ready messages back.
+    /// Whether the rate holds ready messages back from clients that want them.
     pub(in crate::queue) fn is_throttled(&self) -> bool {
-        let is_short = |bucket: &TokenBucket| {
-            !bucket.has_token()
-                || bucket.is_awaited
-                || bucket.refilled_ms < bucket.throttled_until_ms
-        };
-        self.bucket.as_deref().is_some_and(is_short) && self.ready.len() > 0 && !self.paused
+        let has_denied = |bucket: &TokenBucket| bucket.refilled_ms < bucket.throttled_until_ms;
+        self.bucket.as_deref().is_some_and(has_denied) && self.ready.len() > 0 && !self.paused
     }
 }

@@ -208,3 +208,44 @@ fn wait_for_a_token_does_not_lower_the_consumer_capacity() {
     }
     assert_eq!(rig.stats().1.capacity_permille, Some(1000));
 }
+
+#[test]
+fn queue_is_throttled_only_while_a_client_lacks_a_token() {
+    let mut rig = Rig::in_memory(limited("1/h", 1));
+    rig.publish((0..9).map(plain));
+    rig.consume(1, 1, 0);
+    assert!(!rig.stats().1.is_throttled);
+    assert!(rig.get().is_none());
+    rig.advance(3_600_000);
+    assert!(rig.stats().1.is_throttled);
+    rig.advance(1000);
+    assert!(!rig.stats().1.is_throttled);
+}
+
+#[test]
+fn slow_permits_cost_only_the_time_beyond_the_forgiven_lateness() {
+    let mut rig = Rig::in_memory(limited("1000", 1));
+    consume_shared(&mut rig, 1);
+    rig.publish((0..99).map(plain));
+    for expected in [1, 20] {
+        let Some(ToSession::Offer { count, .. }) = rig.other_events.pop() else {
+            panic!("expected an offer")
+        };
+        rig.advance(25);
+        rig.control(1, GrantPermits(count));
+        assert_eq!(rig.delivered().len(), expected);
+    }
+}
+
+#[test]
+fn oversized_message_does_not_make_an_empty_queue_full() {
+    let mut rig = Rig::in_memory(QueueSettings {
+        bytes_max: Some(3),
+        overflow: Overflow::RejectPublish,
+        ..QueueSettings::default()
+    });
+    for (number, is_full) in [(1000, false), (10, false), (11, true)] {
+        rig.publish([plain(number)]);
+        assert_eq!(rig.stats().1.is_full, is_full, "{number}");
+    }
+}
