@@ -73,7 +73,9 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         Noun::Queue(verb) => {
             use queue::Verb::*;
             match verb {
-                List(_) | Show(_) | QuorumStatus(_) | Groups(_) | AwaitSettled(_) => true,
+                List(_) | Show(_) | QuorumStatus(_) | Groups(_) | Unacked(_) | AwaitSettled(_) => {
+                    true
+                }
                 Declare(_) | Update(_) | Delete(_) | TransferLeader(_) | Grow(_) | Shrink(_)
                 | Purge(_) | Pause(_) | Resume(_) => false,
                 Parked(options) => !options.has_action(),

@@ -142,8 +142,11 @@ fn check_queue(
     }
     let is_stranded =
         counts.ready > 0 && counts.consumers == 0 && is_former_shovel_queue(table, queue);
+    // The gets of a throttled queue may be further apart than the window of its rates.
     if is_stranded
-        || (is_unattended(counts, &flow, gauges.oldest_age_ms) && !is_bounded(table, queue))
+        || (is_unattended(counts, &flow, gauges.oldest_age_ms)
+            && !gauges.is_throttled
+            && !is_bounded(table, queue))
     {
         let growth = match rate(&flow, "publish") {
             growth if growth > 0.0 => format!(", and grows by {growth:.1} per second"),

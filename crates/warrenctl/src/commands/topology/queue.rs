@@ -99,6 +99,9 @@ pub enum Verb {
     /// List the 100 blocked message groups with the most waiting messages.
     #[command(after_help = "Example: warrenctl queue groups orders")]
     Groups(VhostResource),
+    /// List a queue's unacknowledged messages with their holders, oldest first.
+    #[command(after_help = "Example: warrenctl queue unacked orders --count 20")]
+    Unacked(Unacked),
     /// Wait until the messages that are now in some queues are finished, while publishers continue.
     ///
     /// It first waits 15 s for publishes in flight. A message is finished once it is acknowledged,
@@ -187,6 +190,16 @@ pub struct Delete {
     /// Delete the queue only if it has no consumers.
     #[arg(long)]
     if_unused: bool,
+}
+
+/// Arguments of `queue unacked`.
+#[derive(Debug, clap::Args)]
+pub struct Unacked {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Maximum number of messages.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    count: u32,
 }
 
 /// Arguments of `queue transfer-leader`.
@@ -306,6 +319,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Resume(queue) => browse::set_paused(context, queue, false),
         Verb::Delayed(options) => delayed::run(context, options),
         Verb::Groups(queue) => list_groups(context, queue),
+        Verb::Unacked(options) => list_unacked(context, options),
         Verb::AwaitSettled(options) => await_settled::run(context, options),
         Verb::Parked(options) => browse::parked(context, options),
         Verb::Purge(queue) => confirm_and_purge(context, queue),
@@ -362,6 +376,23 @@ fn list_groups(context: &Context, queue: &VhostResource) -> Result<(), Failure> 
     let columns = ["key", "reason", "consumer", "age_ms", "count", "connection"];
     let path = format!("{}/groups", queue.path("queues"));
     context.list(&path, &columns, &["connection"])
+}
+
+fn list_unacked(context: &Context, options: &Unacked) -> Result<(), Failure> {
+    let columns = [
+        "age_ms",
+        "delivery_count",
+        "payload_bytes",
+        "consumer",
+        "user",
+        "connection",
+    ];
+    let (path, count) = (
+        format!("{}/unacked", options.queue.path("queues")),
+        options.count.to_string(),
+    );
+    let response = context.client.get(&path, &[("count", &count)])?;
+    context.print_narrowed_list(&response, &path, &columns, &[])
 }
 
 fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
