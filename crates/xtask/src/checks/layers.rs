@@ -51,9 +51,9 @@ const CRATES: &[LayeredCrate] = &[
     LayeredCrate {
         directory: "node-core",
         layers: &[
+            "spans",
             "config",
             "tasks",
-            "spans",
             "local",
             "stats",
             "events",
