@@ -326,7 +326,8 @@ pub fn forbids_displacement(record: &[u8]) -> bool {
 }
 
 /// Whether the publisher's node has marked the record at the start of `record`, so that its queues
-/// export [spans](crate::spans). Dead letters inherit the mark. Moved, shovelled and restored copies do not.
+/// export [spans](crate::spans). Dead letters inherit the mark, up to a limit. Moved, shovelled and
+/// restored copies do not.
 #[inline]
 pub fn has_spans(record: &[u8]) -> bool {
     matches!(extension(record), [_, present, ..] if present & SPANS != 0)

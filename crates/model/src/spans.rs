@@ -9,6 +9,9 @@ use warren_amqp091::{Properties, Table, Value};
 pub const TRACE_PARENT: &str = "traceparent";
 /// The header with the data of tracing vendors, which child spans inherit.
 pub const TRACE_STATE: &str = "tracestate";
+/// The most requeues, and the most dead-letterings, of one copy that get spans. A message in a loop would
+/// otherwise produce them without end.
+pub const ROUNDS_MAX: u32 = 16;
 /// A longer `tracestate` is ignored.
 const STATE_BYTES_MAX: usize = 512;
 /// The length of a `traceparent` of version 00.
@@ -49,7 +52,7 @@ impl TraceParent {
     pub fn sampled_in(headers: Table<'_>) -> Option<Self> {
         let text = text_header(headers, TRACE_PARENT)?;
         // Most messages of an instrumented publisher are unsampled, and need no parsing.
-        if text.len() == PARENT_BYTES && text.ends_with(b"0") {
+        if text.len() == PARENT_BYTES && matches!(text.last(), Some(b'0' | b'2')) {
             return None;
         }
         Self::parse(text).filter(|parent| parent.is_sampled)

@@ -11,6 +11,7 @@ use warren_amqp091::{Array, Properties, Table, TableBuilder, Value};
 use warren_model::message::Message;
 use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata, has_spans};
 use warren_model::queue_settings::DeadLetterTarget;
+use warren_model::spans::ROUNDS_MAX;
 
 const X_DEATH: &str = "x-death";
 const FIRST_DEATH_HEADERS: [&str; 3] = [
@@ -66,13 +67,13 @@ pub fn with_exchange_delay(record: &[u8]) -> Option<Vec<u8>> {
     let mut copy = Vec::with_capacity(record.len());
     message.append(&mut copy);
     (RecordFlags::of(record) | RecordFlags::for_publish(headers, true)).set_in(&mut copy);
-    inherit_extension(record, &mut copy);
+    inherit_extension(record, has_spans(record), &mut copy);
     Some(copy)
 }
 
-/// Gives a copy that has its final flags the failed deliveries of its original, and its mark for spans.
-fn inherit_extension(original: &[u8], copy: &mut Vec<u8>) {
-    let (counts, has_spans) = (DeliveryCounts::of(original), has_spans(original));
+/// Gives a copy that has its final flags the failed deliveries of its original, and the mark for spans.
+fn inherit_extension(original: &[u8], has_spans: bool, copy: &mut Vec<u8>) {
+    let counts = DeliveryCounts::of(original);
     if counts.failures > 0 || has_spans {
         let metadata = RecordMetadata {
             has_spans,
@@ -151,7 +152,8 @@ impl Death<'_> {
         if is_replaced || target.routing_key.is_some() {
             RecordFlags::KEYS_REPLACED.set_in(&mut record);
         }
-        inherit_extension(original, &mut record);
+        let keeps_spans = has_spans(original) && death_count(&history) + 1 < i128::from(ROUNDS_MAX);
+        inherit_extension(original, keeps_spans, &mut record);
         let deaths = self.deaths_since_rejection(&history);
         let limit = DeathReason::DeliveryLimit.name().as_bytes();
         Some(DeadLetterPublish {
@@ -288,6 +290,15 @@ pub fn has_replaced_keys(headers: Table<'_>, routing_key: &[u8]) -> bool {
         .is_some_and(|latest| routing_keys(latest, "routing-keys").ne(current))
 }
 
+/// Returns how often a message with these `x-death` entries was dead-lettered.
+fn death_count(history: &[Table<'_>]) -> i128 {
+    let count = |entry: &Table<'_>| entry.get("count")?.as_integer();
+    history
+        .iter()
+        .map(|entry| count(entry).unwrap_or(1).max(1))
+        .sum()
+}
+
 fn increment_count(entry: &Table<'_>) -> TableBuilder {
     let mut counted = TableBuilder::with_capacity(entry.as_bytes().len());
     for (name, mut value) in entry.iter() {
@@ -408,6 +419,16 @@ mod tests {
             warren_model::metadata::RecordMetadata::of(&first.record).ttl_ms,
             None
         );
+    }
+
+    #[test]
+    fn mark_for_spans_ends_in_a_loop() {
+        let mut message = plain(1);
+        message.has_spans = true;
+        let circle = |record: &Vec<u8>| Some(die(record, "a", DeathReason::Rejected, None).record);
+        let records = std::iter::successors(Some(message.record()), circle).take(100);
+        let marked = records.take_while(|record| has_spans(record)).count();
+        assert_eq!(marked, ROUNDS_MAX as usize);
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl Queue {
     #[inline]
     pub(super) fn dead_letter_ready(&mut self, info: &MessageInfo, reason: DeathReason) {
         self.take_ready(info);
-        if info.metadata.has_spans {
+        if info.metadata.has_spans && self.settings.dead_letters.is_none() {
             self.follow_dying(info.position);
         }
         self.dead_letter(info.position, reason, true);
@@ -331,6 +331,10 @@ impl Queue {
             self.flow.drop += 1;
             self.discard(position, reason.into(), reason.into());
             return self.release_key(position);
+        }
+        if self.settings.dead_letters.is_some() {
+            // It is followed again once it is sent. Behind a refusing target, that can take long.
+            self.unfollow(position);
         }
         self.release_key(position);
         let failures = self.states.get(position).map_or(0, |state| state.failures);
@@ -573,6 +577,9 @@ impl Queue {
     pub(crate) fn keep_only_dead_letters(&mut self) {
         let dead = self.dead_letter_state();
         (dead.parked, dead.parked_bytes, dead.parked_at_limit) = Default::default();
+        if let (Some(spans), Some(dead)) = (&mut self.spans, &self.dead_letters) {
+            spans.retain(|position| dead.is_in_flight(position));
+        }
         // The end of a restore does not reach a deleted queue.
         if let Some(load) = self.load_state_mut() {
             load.progress = None;

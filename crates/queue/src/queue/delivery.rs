@@ -266,7 +266,7 @@ impl Queue {
         self.meter_delivery(info, false, context);
         if info.metadata.has_spans {
             let spans = self.spans.get_or_insert_default();
-            spans.deliver((info.position, record), false, context.now_ms());
+            spans.deliver((info.position, record), (false, 0), context.now_ms());
         }
         let to = self.consumers.get(index);
         let rewritten = rewrite(record.bytes(), None, to.is_link());
@@ -314,7 +314,12 @@ impl Queue {
         record.map_or(0, |record| {
             if has_spans(record.bytes()) {
                 let spans = self.spans.get_or_insert_default();
-                spans.deliver((position, &record), redelivered, context.now_ms());
+                let returns = self.states.get(position).map_or(0, |state| state.returns);
+                spans.deliver(
+                    (position, &record),
+                    (redelivered, returns),
+                    context.now_ms(),
+                );
             }
             let annotated =
                 annotations.and_then(|added| added.apply_or_report(record.bytes(), context));

@@ -3,11 +3,12 @@
 //!
 //! A message that simply waits needs no state, because its record has the mark. The record may be on
 //! disk when the message is settled, so the queue *follows* a message while it is unacked or
-//! dead-lettering. A new leader follows none of those that were delivered.
+//! in flight as a dead letter. A new leader follows none of those that were delivered.
 //!
 //! Invariants:
 //! - A queue follows at most [`FOLLOWED_MAX`] messages, and none that it has removed.
-//! - A message has at most one [final](MessageStep::is_final) step.
+//! - A message has at most one [final](MessageStep::is_final) step. After [`ROUNDS_MAX`] requeues, its
+//!   waits and requeues are no longer reported.
 //!
 //! Cost: an unmarked message costs one test of its header per delivery, and a lookup per removal while
 //! the queue follows others.
@@ -20,7 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, has_spans};
-use warren_model::spans::{MessageStep, TracedMessage};
+use warren_model::spans::{MessageStep, ROUNDS_MAX, TracedMessage};
 
 /// The most messages that a queue follows. Further ones lose their next span.
 pub(crate) const FOLLOWED_MAX: usize = 1024;
@@ -77,7 +78,7 @@ impl SpanState {
     pub(super) fn deliver(
         &mut self,
         (position, record): (u64, &Record<'_>),
-        redelivered: bool,
+        (redelivered, returns): (bool, u32),
         now_ms: u64,
     ) {
         let Some(message) = read_marked(record.bytes()) else {
@@ -87,7 +88,9 @@ impl SpanState {
             true => (MessageStep::Redelivered, None),
             false => (MessageStep::Delivered, Some(record.arrived_ms)),
         };
-        self.report(message.clone(), step, since_ms);
+        if returns < ROUNDS_MAX {
+            self.report(message.clone(), step, since_ms);
+        }
         self.follow(position, message, Some(now_ms));
     }
 
@@ -114,6 +117,14 @@ impl SpanState {
         self.followed_bytes += FOLLOWED_BYTES + message.memory_bytes();
         self.followed
             .insert(position, Followed { message, since_ms });
+    }
+
+    /// Stops following the messages that `is_kept` does not select.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
+        let others = self.followed.keys().copied().filter(|at| !is_kept(*at));
+        for position in Vec::from_iter(others) {
+            self.forget(position);
+        }
     }
 
     fn forget(&mut self, position: u64) {
@@ -151,7 +162,7 @@ impl Queue {
         }
     }
 
-    /// Follows a marked message that has just been looked up in order to expire or drop it.
+    /// Follows a marked message that has just been looked up in order to discard it.
     #[cold]
     pub(super) fn follow_dying(&mut self, position: u64) {
         let record = self.records.get(position);
@@ -159,9 +170,7 @@ impl Queue {
             return;
         };
         let spans = self.spans.get_or_insert_default();
-        // A dead letter gets another chance when it is sent.
-        let is_lost = spans.followed.len() >= FOLLOWED_MAX && self.settings.dead_letters.is_none();
-        spans.finished.dropped += u64::from(is_lost);
+        spans.finished.dropped += u64::from(spans.followed.len() >= FOLLOWED_MAX);
         spans.follow(position, message, None);
     }
 
@@ -170,6 +179,16 @@ impl Queue {
     pub(super) fn end_step(&mut self, position: u64, step: MessageStep) {
         if let Some(spans) = &mut self.spans {
             spans.end_step(position, step);
+        }
+    }
+
+    /// Ends the settlement of a message that has now been requeued `returns` times.
+    #[inline]
+    pub(super) fn end_by_requeue(&mut self, position: u64, cause: ChangeCause, returns: u32) {
+        if let Some(spans) = &mut self.spans
+            && returns <= ROUNDS_MAX
+        {
+            spans.end_step(position, MessageStep::Requeued(cause.name()));
         }
     }
 

@@ -7,6 +7,7 @@ use crate::queue::FOLLOWED_MAX;
 use crate::testing::{TestMessage, plain};
 use warren_model::queue_settings::{DeadLetterTarget, Deduplication, Overflow};
 use warren_model::spans::MessageStep::{self, *};
+use warren_model::spans::ROUNDS_MAX;
 use warren_model::{QueueSettings, Settlement};
 
 /// Returns a message with a sampled parent, whose trace has the message's number.
@@ -73,6 +74,19 @@ fn each_settlement_ends_a_span() {
             (5, Requeued("channel_lost")),
         ];
         assert_eq!(steps(&mut rig), expected);
+    }
+}
+
+#[test]
+fn requeue_loop_has_a_bounded_number_of_spans_and_a_final_one() {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
+        rig.publish([marked(1)]);
+        for _ in 0..3 * ROUNDS_MAX {
+            settle_next(&mut rig, Settlement::Requeue);
+        }
+        settle_next(&mut rig, Settlement::Accept);
+        let steps = steps(&mut rig);
+        assert_eq!(steps[2 * ROUNDS_MAX as usize..], [(1, Acked)]);
     }
 }
 

@@ -151,7 +151,7 @@ impl Queue {
     ) {
         let position = unacked.position;
         let state = self.state_after_return(position, cause);
-        self.end_step(position, MessageStep::Requeued(cause.name()));
+        self.end_by_requeue(position, cause, state.returns);
         if self
             .settings
             .delivery_limit
