@@ -19,6 +19,8 @@ pub use warren_model::spans::{MessageStep, TraceParent, TracedMessage};
 /// The tracing target of all exported spans.
 pub const TARGET: &str = "warren_span";
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
+/// The number of modest virtual hosts that together use the whole [`MarkBudget`].
+const MODEST_SHARES: u64 = 10;
 
 /// Returns whether a subscriber collects these spans.
 pub fn is_enabled() -> bool {
@@ -82,24 +84,37 @@ impl MessageSpan<'_> {
     }
 }
 
-/// A token bucket that holds one second of [`SpanExport::messages_per_second`].
+/// Limits a node's marked copies to [`SpanExport::messages_per_second`].
 ///
-/// All publishers of a node share it, and may sample every message. A refusal therefore only reads.
+/// Each use adds its share of a second to a *backlog*, which time pays off. A message passes while the
+/// backlog is under a second, at any cost of its own, so small messages cannot starve a fanout. A virtual
+/// host that uses under a tenth of the rate may fill a further second, so a busy one cannot starve it.
+///
+/// All publishers of a node share the budget, and may sample every message. A refusal only reads.
 #[derive(Debug, Default)]
 pub(crate) struct MarkBudget {
-    /// The time at which the bucket is full again, in nanoseconds.
-    full_at: AtomicU64,
+    /// The time at which the node's backlog ends, in nanoseconds.
+    busy_until: AtomicU64,
+    /// The same at a tenth of the rate, for the virtual hosts with each hash.
+    vhosts: [AtomicU64; 32],
 }
 
 impl MarkBudget {
-    /// Takes `count` tokens, or none if there are fewer.
-    pub(crate) fn take(&self, count: u32, rate: NonZeroU32, now: Duration) -> bool {
+    /// Charges `count` copies, unless the budget is used up.
+    pub(crate) fn take(&self, vhost: &str, count: u32, rate: NonZeroU32, now: Duration) -> bool {
         let now = now.as_nanos() as u64;
         let cost = u64::from(count) * NANOS_PER_SECOND / u64::from(rate.get());
-        let charge = |full_at: u64| {
-            Some(full_at.max(now) + cost).filter(|full_at| *full_at <= now + NANOS_PER_SECOND)
-        };
-        self.full_at.try_update(Relaxed, Relaxed, charge).is_ok()
+        let add_byte = |hash: usize, byte: u8| hash.wrapping_mul(31).wrapping_add(byte.into());
+        let own = &self.vhosts[vhost.bytes().fold(0, add_byte) % self.vhosts.len()];
+        let own_until = own.load(Relaxed);
+        let is_modest = own_until < now + NANOS_PER_SECOND;
+        let limit = now + NANOS_PER_SECOND * (1 + u64::from(is_modest));
+        let charge = |until: u64| (until < limit).then(|| until.max(now) + cost);
+        let is_taken = self.busy_until.try_update(Relaxed, Relaxed, charge).is_ok();
+        if is_taken && is_modest {
+            own.fetch_max(own_until.max(now) + cost * MODEST_SHARES, Relaxed);
+        }
+        is_taken
     }
 }
 
@@ -107,14 +122,27 @@ impl MarkBudget {
 mod tests {
     use super::*;
 
+    const RATE: NonZeroU32 = NonZeroU32::new(100).unwrap();
+
     #[test]
     fn budget_holds_one_second_and_refills_at_its_rate() {
-        let (budget, rate) = (MarkBudget::default(), NonZeroU32::new(30).unwrap());
-        let taken = |count, ms| {
-            let take = |_: &u32| budget.take(count, rate, Duration::from_millis(ms));
-            (0..100).filter(take).count()
+        let budget = MarkBudget::default();
+        let taken = |ms| {
+            let take = |_: &u32| budget.take("/", 1, RATE, Duration::from_millis(ms));
+            (0..1000).filter(take).count()
         };
-        assert_eq!([taken(31, 0), taken(4, 0), taken(1, 0)], [0, 7, 2]);
-        assert_eq!([taken(1, 500), taken(1, 60_000)], [15, 30]);
+        assert_eq!([0, 0, 500, 60_000].map(taken), [100, 0, 50, 100]);
+    }
+
+    #[test]
+    fn flood_leaves_room_for_the_fanouts_of_a_modest_vhost() {
+        let (budget, mut flood, mut modest) = (MarkBudget::default(), 0, 0);
+        for ms in 0..10_000 {
+            let now = Duration::from_millis(ms);
+            flood += u32::from(budget.take("flood", 1, RATE, now));
+            modest += 4 * u32::from(ms % 500 == 499 && budget.take("modest", 4, RATE, now));
+        }
+        assert_eq!(modest, 80);
+        assert!((1000..=1110).contains(&(flood + modest)), "{flood}");
     }
 }

@@ -307,6 +307,6 @@ def test_rate_caps_the_marked_copies(tmp_path, collector, trace, rate):
         assert [len(channel.drain(queue)) for queue in ("q0", "q1")] == [201, 201]
     names = [span["name"] for span in trace.spans()]
     marked = names.count("publish amq.default")
-    assert 0.8 * rate <= 2 * marked <= rate * (1 + seconds)
+    assert 0.8 * rate <= 2 * marked <= rate * (1.4 + seconds)
     assert (names.count("settle q0"), names.count("settle q1")) == (marked, marked)
     assert [len(span["warren.queues"]) for span in wide.spans()] == ([32] if rate else [])

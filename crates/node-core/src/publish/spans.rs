@@ -42,12 +42,15 @@ impl Publisher {
         let Some((sink, rate)) = cluster.settings().message_spans() else {
             return false;
         };
-        // The bucket never has tokens for more copies, so such a message gets only this span.
+        // More copies would use up the budget for over a second, so such a message gets only this span.
         let marks = (1..=rate.get() as usize).contains(&hops.len())
             && cluster.level() >= FeatureLevel::MESSAGE_SPANS;
         let (now, local) = (Instant::now(), &cluster.local);
         let tokens = if marks { hops.len() as u32 } else { 1 };
-        if !local.mark_budget.take(tokens, rate, now - local.started) {
+        if !local
+            .mark_budget
+            .take(vhost, tokens, rate, now - local.started)
+        {
             return false;
         }
         let Some(traced) = TracedMessage::read(message.properties, message.routing_key) else {

@@ -54,7 +54,8 @@ enum Condition {
     Accepting,
     /// The collector took the batch, but rejected some spans or had a warning.
     Complaining,
-    Failing,
+    /// The request failed with this status, or without a response.
+    Failing(Option<StatusCode>),
 }
 
 #[derive(Debug)]
@@ -113,9 +114,9 @@ impl CollectorClient {
         std::mem::replace(&mut *self.condition.lock(), condition) != condition
     }
 
-    fn report_failure(&self, error: &dyn std::fmt::Display) {
-        if self.changes_to(Condition::Failing) {
-            tracing::warn!(to = self.shown_url, %error, "failed to export spans; dropping them until the collector recovers");
+    fn report_failure(&self, status: Option<StatusCode>, error: &dyn std::fmt::Display) {
+        if self.changes_to(Condition::Failing(status)) {
+            tracing::warn!(to = self.shown_url, %error, "failed to export spans; they are lost unless the collector recovers soon");
         }
     }
 
@@ -147,8 +148,11 @@ impl HttpClient for CollectorClient {
         let result = self.send(request);
         match &result {
             Ok(response) if response.status().is_success() => self.report_success(response.body()),
-            Ok(response) => self.report_failure(&format_args!("status {}", response.status())),
-            Err(error) => self.report_failure(error),
+            Ok(response) => {
+                let status = response.status();
+                self.report_failure(Some(status), &format_args!("status {status}"));
+            }
+            Err(error) => self.report_failure(None, error),
         }
         Ok(result?)
     }

@@ -23,7 +23,7 @@ pub(super) struct ExporterSink {
 impl SpanSink for ExporterSink {
     fn record(&self, span: &MessageSpan<'_>) {
         // A backlog of marked messages can drain much faster than it grew.
-        if self.counts.is_full() {
+        if !self.counts.has_room_for_message() {
             return self.count_dropped(1);
         }
         let end = SystemTime::now();
@@ -68,13 +68,17 @@ fn remote_context(parent: TraceParent, state: &str) -> Context {
 
 fn attributes(span: &MessageSpan<'_>) -> impl Iterator<Item = KeyValue> {
     let texts = [
-        // The conventions have renamed this attribute, and backends read one name or the other.
+        // The conventions have renamed two attributes, and backends read one name or the other.
         ("messaging.system", "rabbitmq"),
         ("messaging.system.name", "rabbitmq"),
+        (
+            "messaging.rabbitmq.destination.routing_key",
+            span.routing_key(),
+        ),
+        ("rabbitmq.destination.routing_key", span.routing_key()),
         ("messaging.operation.name", span.step.operation()),
         ("messaging.destination.name", span.destination),
         ("messaging.message.id", &span.message.id),
-        ("rabbitmq.destination.routing_key", span.routing_key()),
         ("rabbitmq.vhost.name", span.vhost),
         ("warren.outcome", span.step.outcome()),
         ("warren.reason", span.step.reason().unwrap_or_default()),

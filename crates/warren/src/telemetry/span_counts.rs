@@ -33,9 +33,9 @@ impl SpanCounts {
         self.dropped.fetch_add(spans, Relaxed);
     }
 
-    /// Whether the next span would be dropped.
-    pub(super) fn is_full(&self) -> bool {
-        self.queued.load(Relaxed) >= QUEUED_SPANS_MAX
+    /// Whether a message's span may be queued. The last quarter is kept for the other spans.
+    pub(super) fn has_room_for_message(&self) -> bool {
+        self.queued.load(Relaxed) < QUEUED_SPANS_MAX / 4 * 3
     }
 }
 

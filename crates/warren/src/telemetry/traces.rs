@@ -101,6 +101,41 @@ impl TraceExporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_node::spans::{MessageSpan, MessageStep, TraceParent, TracedMessage};
+
+    #[test]
+    fn message_spans_leave_room_for_others() {
+        // A collector that never responds keeps the exporter at its first batch.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut file = ConfigFile::default();
+        file.tracing.otlp_endpoint = Some(format!("http://{}", silent.local_addr().unwrap()));
+        let traces = TraceExporter::from_config(&file, Path::new(""));
+        let traces = traces.unwrap().unwrap();
+        let span = MessageSpan {
+            message: &TracedMessage {
+                parent: TraceParent {
+                    trace_id: 1,
+                    span_id: 1,
+                    is_sampled: true,
+                },
+                state: "".into(),
+                id: "".into(),
+                routing_key: "".into(),
+            },
+            step: MessageStep::Acked,
+            vhost: "/",
+            destination: "q",
+            queues: &[],
+            duration: Duration::ZERO,
+        };
+        let sink = traces.sink();
+        (0..2 * QUEUED_SPANS_MAX).for_each(|_| sink.record(&span));
+        let (dropped, tracer) = (traces.counts().dropped(), traces.provider().tracer("test"));
+        drop(opentelemetry::trace::Tracer::start(&tracer, "request"));
+        assert!(dropped > 0);
+        // A batch that times out meanwhile adds more than one.
+        assert_ne!(traces.counts().dropped(), dropped + 1);
+    }
 
     #[test]
     fn unreachable_collector_does_not_block() {
