@@ -9,7 +9,7 @@
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
 use crate::router::Routes;
-use crate::server::path_prefix::{self, Prefixed};
+use crate::server::path_prefix::{self, HadPrefix, Prefixed};
 use crate::server::shortage::SOCKETS;
 use crate::server::slot::{ConnectionSlot, ConnectionSlots};
 use axum::body::Body;
@@ -169,7 +169,10 @@ async fn serve_connection(
 async fn route(api: Router, prefix: Arc<str>, mut request: Request) -> Result<Response, !> {
     match path_prefix::strip(&prefix, request.uri()) {
         Prefixed::No => {}
-        Prefixed::Stripped(uri) => *request.uri_mut() = uri,
+        Prefixed::Stripped(uri) => {
+            *request.uri_mut() = uri;
+            request.extensions_mut().insert(HadPrefix);
+        }
         Prefixed::Bare => return Ok(Redirect::temporary(&format!("{prefix}/")).into_response()),
     }
     if let Some(uri) = without_empty_segments(request.uri()) {

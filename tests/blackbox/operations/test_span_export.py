@@ -29,7 +29,7 @@ def collector() -> Iterator[Collector]:
 def node(tmp_path_factory, collector) -> Iterator[Node]:
     folder = tmp_path_factory.mktemp("export")
     certificate = Authority(folder / "ca").issue("localhost")
-    config = {"tracing.otlp_endpoint": f"http://{HOST}:{collector.port}/v1/traces"}
+    config = {"tracing.otlp_endpoint": f"http://{HOST}:{collector.port}/v1/traces", "http.path_prefix": "/mq"}
     config |= {"client_tls.certificate": certificate.with_suffix(".pem"), "client_tls.key": certificate.with_suffix(".key")}
     node = Node(folder / "node", config, environment=QUICK, protocols=True)
     node.stream, node.https = listen(node, "stream.listen"), listen(node, "http.tls_listen")
@@ -67,6 +67,11 @@ def test_invalid_parent_starts_a_new_trace(node, collector, values):
     assert request(node, "GET", path, *[("traceparent", value) for value in values]) == 404
     span = collector.find("GET /api/vhosts/{vhost}", url__path=path)
     assert (span["parent"], span["status"]) == (b"", 0) and span["trace"].hex() != TRACE
+
+
+def test_span_has_the_path_prefix_of_its_request(node, collector):
+    assert request(node, "GET", "/mq/api/vhosts/prefixed") == 404
+    assert collector.find("GET /mq/api/vhosts/{vhost}")["url.path"] == "/mq/api/vhosts/prefixed"
 
 
 def test_only_a_server_error_fails_the_span(node, collector):

@@ -17,6 +17,10 @@ pub(crate) enum Prefixed {
     Stripped(Uri),
 }
 
+/// The extension of a request whose path had the prefix.
+#[derive(Clone, Copy)]
+pub(crate) struct HadPrefix;
+
 pub(crate) fn strip(prefix: &str, uri: &Uri) -> Prefixed {
     let target = uri.path_and_query().map_or("", PathAndQuery::as_str);
     match target.strip_prefix(prefix).filter(|_| !prefix.is_empty()) {

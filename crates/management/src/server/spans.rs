@@ -1,6 +1,7 @@
 //! Middleware that creates a span for each request if trace export is enabled. It follows
 //! OpenTelemetry's conventions for HTTP servers, but omits the query, which may hold a login's code.
 
+use super::path_prefix::HadPrefix;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::uri::Scheme;
 use axum::http::{HeaderMap, HeaderValue};
@@ -27,7 +28,7 @@ pub(crate) async fn trace_request(
     let Some(export) = &node.settings().span_export else {
         return next.run(request).await;
     };
-    let span = request_span(&request);
+    let span = request_span(&request, &node.settings().http_path_prefix);
     if let Some((parent, state)) = caller(request.headers()) {
         export.sink.set_parent(&span, parent, trace_state(&state));
     }
@@ -41,10 +42,13 @@ pub(crate) async fn trace_request(
     response
 }
 
-fn request_span(request: &Request) -> tracing::Span {
+fn request_span(request: &Request, prefix: &str) -> tracing::Span {
     let (method, extensions) = (request.method().as_str(), request.extensions());
     let known = KNOWN_METHODS.contains(&method).then_some(method);
-    let route = extensions.get::<MatchedPath>().map(MatchedPath::as_str);
+    let prefix = extensions.get::<HadPrefix>().map_or("", |_| prefix);
+    let route = extensions.get::<MatchedPath>();
+    let route = route.map(|route| [prefix, route.as_str()].concat());
+    let route = route.as_deref();
     let name = Vec::from_iter([known.unwrap_or("HTTP")].into_iter().chain(route)).join(" ");
     tracing::info_span!(
         target: TARGET, parent: None, "request",
@@ -55,7 +59,7 @@ fn request_span(request: &Request) -> tracing::Span {
         http.request.method_original = known.is_none().then_some(method),
         http.route = route,
         http.response.status_code = Empty,
-        url.path = request.uri().path(),
+        url.path = [prefix, request.uri().path()].concat(),
         url.scheme = extensions.get::<Scheme>().map_or("http", Scheme::as_str),
         "error.type" = Empty,
     )
