@@ -122,11 +122,13 @@ pub enum Case {
     LostEarlyDelivery,
     /// One get fetched several messages.
     BatchedGet,
+    /// The final spans of some marked copies were checked.
+    FinalSpans,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 46] = [
+    const ALL: [(Self, &'static str, &'static str); 47] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -241,6 +243,7 @@ impl Case {
             "lost the early delivery",
         ),
         (Self::BatchedGet, "batched-get", "several messages at once"),
+        (Self::FinalSpans, "final-spans", "have one final span"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

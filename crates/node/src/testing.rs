@@ -59,8 +59,13 @@ pub(crate) fn config() -> Config {
 
 /// Starts a single-node cluster and waits until the node leads its shard and has the user `guest`.
 pub(crate) async fn start() -> Arc<Node> {
+    start_with(config()).await
+}
+
+/// Like [`start`], with another configuration.
+pub(crate) async fn start_with(config: Config) -> Arc<Node> {
     let node = Node::start(
-        config(),
+        config,
         Arc::new(Disk::new().open()),
         Arc::new(TokioNetwork::default()),
         crate::Runtimes::current(3),

@@ -51,7 +51,7 @@ impl Cluster {
             },
             wall_clock_ms: super::wall_clock::of_node(number),
             lease_clock: crate::faults::suspend::lease_clock(number),
-            span_export: (options.draws().chance("span export", 0.8)).then(|| SpanExport {
+            span_export: Some(SpanExport {
                 sink: self.spans(),
                 messages_per_second: NonZeroU32::new(100),
             }),

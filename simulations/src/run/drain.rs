@@ -48,6 +48,7 @@ pub(crate) async fn run(oracle: Oracle, spans: Arc<MessageSpans>) {
     oracle.report_if_failed(Messages::NAME, verdict);
     let steady_since = oracle.state().steady_state.began();
     match spans.check(&[&durable[..], &[MEMORY_QUEUE]].concat(), steady_since) {
+        Ok(0) => {}
         Ok(copies) => oracle.record(HOST, format_args!("{copies} copies have one final span")),
         Err(description) => oracle.report_violation(MessageSpans::NAME, description),
     }

@@ -8,5 +8,6 @@ mod leaders;
 mod publish;
 mod reclaim;
 mod replies;
+mod spans;
 mod streams;
 mod unread;

@@ -13,7 +13,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "queues",
         description: "many publishers and consumers, while leaders change often",
-        reaches: &[Subject::Case(Case::LeaderChange)],
+        reaches: &[
+            Subject::Case(Case::LeaderChange),
+            Subject::Case(Case::FinalSpans),
+        ],
         seconds: 14,
         script: queues,
     },
