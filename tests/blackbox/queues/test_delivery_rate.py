@@ -1,6 +1,7 @@
 """A queue's delivery rate: its settings, its hold on every protocol, and how the tools treat it."""
 
 import json
+import re
 import secrets
 import selectors
 import time
@@ -76,18 +77,24 @@ def arrival_times(cluster, queue, count, prefetch):
         return times
 
 
+def assert_within_rate(times, rate):
+    """A busy client sees deliveries late, so only the counts since its start have a bound. The broker's clock has milliseconds."""
+    assert all(count <= 1 + rate * (at + 0.001) for count, at in enumerate(times, 1))
+
+
 @pytest.mark.parametrize("kind", ["classic", "quorum", "in memory"])
 def test_consumers_on_all_nodes_share_the_rate(cluster, channel, kind):
     arguments = {"x-delivery-rate": 100} | ({"x-queue-type": "quorum"} if kind == "quorum" else {})
     times = arrival_times(cluster, filled(channel, 60, arguments, kind != "in memory"), 60, prefetch=1)
-    assert all(count <= 1 + 100 * (at + 0.001) for count, at in enumerate(times, 1))
+    assert_within_rate(times, 100)
 
 
 @pytest.mark.timed
 @pytest.mark.parametrize(("rate", "prefetch"), [(100, 1), (10_000, 200)])
 def test_free_consumers_reach_the_rate(cluster, channel, rate, prefetch):
     times = arrival_times(cluster, filled(channel, 6 * rate, {"x-delivery-rate": rate}), 5 * rate, prefetch)
-    assert 0.95 * rate <= sum(1 <= at < 5 for at in times) / 4 <= 1.01 * rate
+    assert_within_rate(times, rate)
+    assert (len(times) - 1) / (times[-1] - times[0]) >= 0.95 * rate
 
 
 def test_all_protocols_take_tokens_from_one_bucket(cluster, channel):
@@ -102,7 +109,7 @@ def test_all_protocols_take_tokens_from_one_bucket(cluster, channel):
         assert channel.get(queue) is None
         assert cluster.api(3).post("queues", "/", queue, "get", body=get) == []
         assert_throttled(cluster, queue, ready=4)
-    assert "throttled: true" in " ".join(warrenctl(cluster.nodes[0], "queue", "show", queue).stdout.split()).replace("throttled true", "throttled: true")
+    assert re.search(r"^throttled +yes$", warrenctl(cluster.nodes[0], "queue", "show", queue).stdout, re.M)
 
 
 def test_policy_throttles_an_mqtt_subscriber(cluster):

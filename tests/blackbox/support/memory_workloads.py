@@ -268,7 +268,7 @@ def throttled_backlogs(driver: Driver) -> None:
     driver.declare(*names(16), arguments={"x-delivery-rate": "1/m", "x-delivery-burst": 2}, bound_to="amq.fanout")
     for name in names(16):
         driver.stall(name, 1, prefetch=0)
-    driver.flood("amq.fanout", "")
+    driver.flood("amq.fanout", "", total=LOAD // 4)
     assert driver.cluster.api(1).get("queues", "/", names(16)[0])["throttled"]
 
 
