@@ -168,6 +168,7 @@ def test_tools_do_not_take_a_throttled_queue_for_an_empty_one(cluster, channel):
 def test_moves_take_no_tokens(cluster, channel):
     source, target = filled(channel, 3, HOURLY), filled(channel, 0, {})
     assert len(channel.bodies(source)) == 1
+    assert "delivery rate holds further messages back" in warrenctl(cluster.nodes[0], "message", "get", source).stderr
     warrenctl(cluster.nodes[0], "message", "move", source, target, "--yes")
     assert channel.bodies(target) == [b"1", b"2"]
 

@@ -73,6 +73,12 @@ def test_list_needs_read_permission_and_hides_other_users(cluster, channel):
         unacked(cluster.api(1, "writer", "p"), queue)
 
 
+def test_exclusive_queue_is_listed(cluster, channel):
+    queue = channel.queue_declare(durable=False, exclusive=True).queue
+    assert channel.routed("", queue, b"x") and channel.get(queue, no_ack=False)
+    assert unacked(cluster.api(1), queue, "payload_bytes") == [(1,)]
+
+
 def test_bad_count_and_stream_are_refused(cluster, channel):
     queue, api = filled(channel, 0), cluster.api(1)
     for count in "0", "1001", "-1", "many":

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use warren_admission::Writer;
 use warren_model::metadata::{RecordMetadata, forbid_displacement};
 use warren_model::queue_settings::Overflow;
-use warren_model::{FeatureLevel, QueueRef, Refusal};
+use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 use warren_node_core::auth::permissions::Access;
 use warren_node_core::auth::principal::Principal;
 use warren_node_core::cluster::wire::{
@@ -123,6 +123,37 @@ pub async fn find(
     name: &str,
     configures: bool,
 ) -> Result<QueueRef, Refusal> {
+    let session = admin.publish.cluster.local.own_session();
+    find_for_session(admin, user, (vhost, name), configures, session).await
+}
+
+/// Like [`find`] with read permission, for an operation that neither reads nor changes a message. The
+/// queue may therefore be exclusive.
+///
+/// # Errors
+/// 403 if the permission is missing, 404 if the queue does not exist.
+pub async fn find_to_inspect(
+    admin: &Admin,
+    user: &Principal,
+    vhost: &str,
+    name: &str,
+) -> Result<QueueRef, Refusal> {
+    let cluster = &admin.publish.cluster;
+    let owner = {
+        let table = cluster.metadata().table().read();
+        table.queue(vhost, name).and_then(|queue| queue.exclusive)
+    };
+    let session = owner.unwrap_or_else(|| cluster.local.own_session());
+    find_for_session(admin, user, (vhost, name), false, session).await
+}
+
+async fn find_for_session(
+    admin: &Admin,
+    user: &Principal,
+    (vhost, name): (&str, &str),
+    configures: bool,
+    session: SessionId,
+) -> Result<QueueRef, Refusal> {
     let handles = &admin.publish;
     let table = || handles.cluster.metadata().table().read();
     let check = || match configures {
@@ -131,7 +162,7 @@ pub async fn find(
     };
     user.decide(check).await?;
     let table = table();
-    let view = table.check_passive_queue(vhost, name, handles.cluster.local.own_session())?;
+    let view = table.check_passive_queue(vhost, name, session)?;
     Ok(QueueRef {
         id: view.id,
         location: view.place,

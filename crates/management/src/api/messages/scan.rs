@@ -56,11 +56,16 @@ pub(super) async fn find_queue(
     configures: bool,
 ) -> Result<QueueRef, Error> {
     let queue = browse::find(node.admin(), &login.principal, vhost, name, configures).await?;
+    refuse_stream(node, vhost, name)?;
+    Ok(queue)
+}
+
+pub(super) fn refuse_stream(node: &Node, vhost: &str, name: &str) -> Result<(), Error> {
     match node.streams().find(vhost, name) {
         Ok(_) => Err(Error::bad_request(format!(
             "'{name}' is a stream, which does not support this operation; to read it, use `warrenctl stream peek NAME` or `warrenctl stream tail NAME`"
         ))),
-        Err(_) => Ok(queue),
+        Err(_) => Ok(()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The handler that lists a queue's unacked messages with their holders. It requires the read permission.
 
 use super::holders;
-use super::scan::find_queue;
+use super::scan::refuse_stream;
 use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
@@ -21,7 +21,8 @@ pub(crate) async fn list(
     PathParams((vhost, name)): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Vec<UnackedMessage>>, Error> {
-    let queue = find_queue(&node, &login, &vhost, &name, false).await?;
+    let queue = browse::find_to_inspect(node.admin(), &login.principal, &vhost, &name).await?;
+    refuse_stream(&node, &vhost, &name)?;
     let count = parameters
         .get("count")
         .map_or(Ok(DEFAULT_COUNT), str::parse);

@@ -58,6 +58,9 @@ pub fn run(context: &Context, options: &Get) -> Result<(), Failure> {
         let taken = take(context, options, &mut session);
         let closed = session.close();
         session.report_unacknowledged();
+        if taken.is_ok() {
+            explain_shortfall(context, options, session.printed as usize);
+        }
         return taken.and(closed);
     }
     let mut body =
@@ -68,7 +71,22 @@ pub fn run(context: &Context, options: &Get) -> Result<(), Failure> {
     let path = format!("{}/get", options.queue.path("queues"));
     let response = context.client.send(Method::Post, &path, Some(&body))?;
     let response = amqp10::readable(context.format, response);
-    context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
+    context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)?;
+    explain_shortfall(context, options, response.as_array().map_or(0, Vec::len));
+    Ok(())
+}
+
+/// Keeps a throttled queue from looking empty. The messages are printed, so a failure is ignored.
+fn explain_shortfall(context: &Context, options: &Get, printed: usize) {
+    if (printed as u64) < u64::from(options.count)
+        && !context.quiet
+        && let Ok(queue) = context.client.get(&options.queue.path("queues"), &[])
+        && queue["throttled"] == true
+    {
+        context.print_status(
+            "the queue's delivery rate holds further messages back; `message peek` shows them",
+        );
+    }
 }
 
 fn take(context: &Context, options: &Get, session: &mut Session) -> Result<(), Failure> {
