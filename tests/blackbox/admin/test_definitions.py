@@ -186,7 +186,9 @@ def test_who_may_not(cluster, segment):
     try:
         for path in ("definitions", f"definitions/{segment('/')}"):
             for method in ("GET", "POST"):
-                assert node.ask(method, path, {}, user="looker", password="pw").status == 401
+                # A virtual host's users may export it, and it is hidden from all others.
+                refusal = 404 if method == "GET" and path != "definitions" else 401
+                assert node.ask(method, path, {}, user="looker", password="pw").status == refusal
                 assert node.ask(method, path, {}, user="nobody").status == 401
         for method in ("GET", "POST"):
             assert node.ask(method, f"definitions/{quote('no/such', safe='')}", {}).status == 404

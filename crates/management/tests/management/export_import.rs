@@ -430,8 +430,9 @@ async fn large_import_succeeds_and_requires_administrator() {
     api.put("users/m", json!({"password": "p", "tags": "monitoring"}))
         .await;
     let m = api.user("m", "p");
-    for path in ["definitions", "definitions/%2F"] {
-        assert_eq!(m.try_get(path).await.0, 401);
+    // A virtual host's users may export it, and it is hidden from all others.
+    for (path, refusal) in [("definitions", 401), ("definitions/%2F", 404)] {
+        assert_eq!(m.try_get(path).await.0, refusal);
         assert_eq!(import(&m, path, &json!({})).await.0, 401);
     }
 }
