@@ -100,7 +100,7 @@ def test_buttons_follow_permissions(cluster, api, new_tab):
     api.put("users", "reader", body={"password": "p", "tags": "management"})
     api.put("permissions", "/", "reader", body={"configure": "", "write": "", "read": "(?i)^REFUNDS$"})
     tab = new_tab().log_in("reader", "p")
-    assert not {"Ring", "Users", "Permissions", "Definitions", "Log"} & set(tab.page.locator("nav a").all_inner_texts())
+    assert {"Ring", "Users", "Permissions", "Definitions", "Log"} & set(tab.page.locator("nav a").all_inner_texts()) == {"Definitions"}
     for address in (["queues"], ["queues", "/", "billing"], ["exchanges"], ["exchanges", "/", "orders"], ["policies"], ["limits"], ["vhosts"]):
         tab.go(*address)
         expect(tab.main.locator("button:not(th *, :text-is('Columns'))")).to_have_count(0)
@@ -126,7 +126,7 @@ def test_a_policymaker_makes_policies_but_no_operator_policies(api, tab, log_in_
 def test_a_monitor_sees_the_ring_and_all_connections_but_closes_only_its_own(cluster, tab, log_in_as):
     monitor = log_in_as("monitoring")
     sections = set(tab.page.locator("nav a").all_inner_texts())
-    assert sections & {"Ring", "Users", "Permissions", "Definitions", "Log"} == {"Ring"}
+    assert sections & {"Ring", "Users", "Permissions", "Definitions", "Log"} == {"Ring", "Definitions"}
     tab.go("ring")
     expect(tab.main).to_contain_text("node3")
     with pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(1), credentials=pika.PlainCredentials("tagged", "p"))):
@@ -313,7 +313,7 @@ def test_the_way_of_a_message_lights_up(tab):
     tab.fill(tab.main, Headers='speed = "standard"')
     expect(lit).to_have_text(["audit", "billing", "shipping.standard"])
     tab.fill(tab.main, Headers='speed = "5"')
-    expect(tab.main).to_contain_text("Failed to trace the message")
+    expect(lit).to_have_text(["audit", "billing"])
     tab.fill(tab.main, Routing_key="typo", Headers="")
     expect(lit).to_have_text(["lost-and-found"])
 
