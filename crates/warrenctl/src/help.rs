@@ -65,14 +65,16 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 /// The help of a NAME argument until [`NAMES`] replaces it.
 pub const SHARED_NAME_HELP: &str = "Name of the object";
-/// The meaning of NAME below each noun.
+/// The meaning of NAME in each top-level command.
 const NAMES: &[(&str, &str)] = &[
+    ("delete_shovel", "Shovel name"),
     ("exchange", "Exchange name"),
     ("federation", "Upstream name"),
     ("message", "Queue name"),
     ("operator-policy", "Operator policy name"),
     ("policy", "Policy name"),
     ("queue", "Queue name"),
+    ("restart_shovel", "Shovel name"),
     ("shovel", "Shovel name"),
     ("stream", "Stream name"),
     ("super-stream", "Super stream name"),
@@ -81,9 +83,8 @@ const NAMES: &[(&str, &str)] = &[
 /// The heading of the options that every command accepts.
 pub const GLOBAL_OPTIONS: &str = "Global options";
 
-const MORE_COMMANDS: &str =
-    "rabbitmqctl's commands work too, such as list_queues, add_user and set_policy.
-Run `warrenctl help all` to list them, and `warrenctl COMMAND --help` for details and an example.";
+const MORE_COMMANDS: &str = "rabbitmqctl's commands work too; `warrenctl help all` lists them. \
+    `warrenctl COMMAND --help` gives details.";
 
 const MORE_OPTIONS: &str = "Use --help to see the global options too, such as --url and --output.";
 
@@ -116,7 +117,7 @@ pub fn complete(command: clap::Command) -> clap::Command {
     })
 }
 
-/// Describes the argument NAME of a noun's verbs, whose type several nouns share.
+/// Describes the argument NAME of a command and its verbs, whose type several commands share.
 fn describe_names(noun: clap::Command) -> clap::Command {
     let Some((_, help)) = NAMES.iter().find(|(name, _)| *name == noun.get_name()) else {
         return noun;
@@ -127,7 +128,8 @@ fn describe_names(noun: clap::Command) -> clap::Command {
             .is_some_and(|own| own.to_string() == SHARED_NAME_HELP);
         if is_shared { arg.help(help) } else { arg }
     };
-    noun.mut_subcommands(|verb| verb.mut_args(describe))
+    noun.mut_args(describe)
+        .mut_subcommands(|verb| verb.mut_args(describe))
 }
 
 /// If `error` is the short help of a subcommand, returns it without the global options.
