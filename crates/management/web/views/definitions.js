@@ -136,7 +136,7 @@ export class DefinitionsView extends View {
   }
 }
 
-/** Other users than administrators can export the topology of one virtual host. */
+/** Users who are not administrators can export the topology of one virtual host. */
 function teamExport() {
   const vhost = scope.isMixed() ? undefined : (scope.get() ?? vhosts()[0]);
   if (vhost === undefined) return notice("accent", "Select a virtual host to export it");

@@ -109,10 +109,10 @@ export class QueueView extends View {
     if (!queue.messages_delayed) this.#delayed.clear();
     if (!stream || !allowed.read.includes(name)) this.#stream.stop();
     const isGrouped = queue.groups_blocked !== undefined;
-    const reads = isReadable(queue, allowed);
     const [groups, unacked] = await Promise.all([
-      reads && isGrouped && loadGroups(queue),
-      reads && !stream && loadUnacked(queue),
+      isGrouped && isReadable(queue, allowed) && loadGroups(queue),
+      // This list reads no message, so an exclusive queue has it too.
+      !stream && allowed.read.includes(name) && loadUnacked(queue),
     ]);
     return { groups, unacked, queue, history, bindings, allowed, replicas, missing, stream };
   }

@@ -216,11 +216,12 @@ function outcome({ failure, error, unroutable, queues, steps }) {
   const remembered = steps.some((step) => step.remembers) ? ", and kept for later bindings" : "";
   if (!queues.length)
     return notice("warn", `The message would be unroutable${remembered}`, unroutable);
-  const full = queues.find((queue) => queue.full);
+  const closed = queues.find((queue) => queue.full && !queue.room_bytes);
+  const full = closed ?? queues.find((queue) => queue.full);
   if (full) {
     const rejected = full.room_bytes ? `bodies larger than ${bytes(full.room_bytes)}` : "publishes";
     const cause = `Queue “${full.name}” is full (${full.full}), and rejects ${rejected}.`;
-    return notice("bad", "The publisher would get a nack", cause);
+    return notice("bad", `The publisher ${closed ? "would" : "may"} get a nack`, cause);
   }
   const [tightest] = queues
     .flatMap(({ name, room_bytes: room }) => (room === undefined ? [] : { name, room }))
