@@ -186,7 +186,7 @@ def test_uri_without_host_needs_the_permissions_of_whoever_starts_it(cluster, si
     site.api.put("permissions", site.vhost, "maker", body=EVERYTHING | {"read": "^a$"})
     maker = cluster.api(2, "maker", "p")
     assert "may not connect to vhost '/'" in refusal(maker, site, a_to_b(site, dest_uri="amqp://"))
-    assert "queue 'b'" in refusal(maker, site, a_to_b(site, src_queue="b"))
+    assert "queue 'b'" in refusal(maker, site, a_to_b(site, src_queue="b", dest_queue="a"))
     assert "impersonator" in refusal(maker, site, a_to_b(site, dest_publish_properties={"user_id": "guest"}))
     assert "may not connect to vhost '/'" in refusal(maker, site, {"uri": "amqp:///%2F"}, "federation-upstream")
     assert maker.put("parameters", "shovel", site.vhost, "s", body={"value": a_to_b(site)}) == 201
