@@ -141,6 +141,8 @@ def test_a34_publishers_are_blocked_and_told(cluster, consumers, full, as_writte
         assert set(ch.confirms(range(1, 21), timeout=15).values()) == {"ack"}
         with Connection(cluster.amqp(3)) as other:
             assert other.channel().bodies(queue) == [b"%d" % number for number in range(20)], "in order"
+        for connection in (p1, p2):
+            connection.send_raw(wire.HEARTBEAT)
     m.connection.wait(0, "connection.unblocked")
     assert m.confirms([1]) == {1: "ack"}
     for ch, queue in ((k, "k"), (m, "m")):

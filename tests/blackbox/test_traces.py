@@ -181,7 +181,7 @@ def test_a_collector_that_takes_nothing_holds_nobody_up(tmp_path, how):
             else:
                 collector = Collector(port)
             eventually(lambda: api.get("overview") and any(s.get("url.path") == "/api/overview" for s in collector.spans), 15, "spans come again")
-            assert "span export recovered" in cluster.nodes[0].log
+            eventually(lambda: "span export recovered" in cluster.nodes[0].log, 15, "the node has the response")
         started = time.monotonic()
         cluster.nodes[0].stop()
         assert time.monotonic() - started < 15
