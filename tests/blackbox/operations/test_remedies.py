@@ -168,6 +168,13 @@ def test_full_queue_is_reported_until_its_messages_are_moved(node: Node, channel
     eventually(lambda: not findings(node, "queue-full"), TIMEOUT_S, "the finding clears")
 
 
+def test_remedy_of_a_full_exclusive_queue_does_not_move_messages(node: Node, channel: Channel) -> None:
+    channel.queue_declare("own", durable=False, exclusive=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.confirms([channel.publish("", "own", b"body") for _ in range(2)])
+    [finding] = eventually(lambda: findings(node, "queue-full"), TIMEOUT_S, "the queue is reported")
+    assert [command[:2] for command in commands(finding)] == [["queue", "show"]]
+
+
 def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Channel) -> None:
     for queue in ("a", "b"):
         channel.queue_declare(queue, arguments={"x-dead-letter-exchnage": "dead"})

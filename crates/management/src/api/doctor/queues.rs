@@ -108,12 +108,15 @@ fn check_queue(
             1 => "is full, and has refused 1 publish".to_owned(),
             refused => format!("is full, and has refused {refused} publishes"),
         };
-        let remedy = format!(
-            "Start more consumers, or raise the length limit that {} lists. To keep the messages \
-             elsewhere, use {}.",
-            run("queue show"),
-            command("message move", vhost, &[name, "DESTINATION"])
+        let mut remedy = format!(
+            "Start more consumers, or raise the length limit that {} lists.",
+            run("queue show")
         );
+        // Only its own connection can take messages from an exclusive queue.
+        if queue.exclusive.is_none() {
+            let move_messages = command("message move", vhost, &[name, "DESTINATION"]);
+            remedy += &format!(" To keep the messages elsewhere, use {move_messages}.");
+        }
         report(Check::QueueFull, gauges.refused, problem, remedy);
     }
     if gauges.parked > 0 {
