@@ -151,7 +151,7 @@ impl Table {
         let changes_rate = rate.iter().any(|name| changed.contains(*name));
         let is_checked = |name: &[u8]| {
             let name = &*String::from_utf8_lossy(name);
-            // The type decides what other arguments mean, and a burst needs a rate.
+            // The meaning of other arguments depends on the type, and a burst needs a rate.
             name == TYPE || changed.contains(name) || (changes_rate && rate.contains(&name))
         };
         let checked = retain(&update.arguments, is_checked).into_bytes();
