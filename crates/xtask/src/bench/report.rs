@@ -1,5 +1,7 @@
 //! The results of a comparison, and their table in Markdown.
 
+use std::iter::zip;
+
 use serde_json::Value;
 
 /// The results of `warren-bench compare`, whose base is RabbitMQ.
@@ -23,6 +25,9 @@ pub struct Row {
     pub is_count: bool,
     pub warren: Option<f64>,
     pub rabbitmq: Option<f64>,
+    /// Warren's and RabbitMQ's value in each round. It is empty if a run failed, because the others
+    /// then cannot be paired.
+    rounds: Vec<(f64, f64)>,
 }
 
 impl Report {
@@ -30,6 +35,11 @@ impl Report {
     pub fn parse(json: &str, conditions: String) -> Option<Self> {
         let results: Value = serde_json::from_str(json).ok()?;
         let row = |row: &Value| {
+            let runs = |side: &str| serde_json::from_value::<Vec<f64>>(row[side].clone()).ok();
+            let rounds = match runs("other_runs").zip(runs("base_runs")) {
+                Some((ours, theirs)) if ours.len() == theirs.len() => zip(ours, theirs).collect(),
+                _ => Vec::new(),
+            };
             Some(Row {
                 title: row["title"].as_str()?.to_owned(),
                 figure: row["figure"].as_str()?.to_owned(),
@@ -37,6 +47,7 @@ impl Report {
                 is_count: row["is_count"] == true,
                 warren: row["other"].as_f64(),
                 rabbitmq: row["base"].as_f64(),
+                rounds,
             })
         };
         Some(Self {
@@ -53,18 +64,21 @@ impl Report {
     /// Returns the table for the manual.
     pub fn markdown(&self) -> String {
         let mut text = format!(
-            "| Workload | Figure | Warren | {} | Advantage |\n|---|---|---|---|---|\n",
+            "| Workload | Figure | Warren | {} | Advantage | Range |\n|---|---|---|---|---|---|\n",
             self.rabbitmq
         );
         for row in &self.rows {
             let ([warren, rabbitmq], advantage) = (row.values(), row.advantage_text());
             text += &format!(
-                "| {} | {} | {warren} | {rabbitmq} | {advantage} |\n",
-                row.title, row.figure
+                "| {} | {} | {warren} | {rabbitmq} | {advantage} | {} |\n",
+                row.title,
+                row.figure,
+                row.range_text()
             );
         }
         text + "\nThe figures are medians, except for totals. An advantage above 1 means that Warren is ahead: it is Warren's rate\n\
-                divided by the other broker's, or that broker's latency or CPU use divided by Warren's.\n"
+                divided by the other broker's, or that broker's latency or CPU use divided by Warren's.\n\
+                The range is from the lowest to the highest advantage in a round.\n"
             + &self.conditions
             + "\n"
     }
@@ -73,13 +87,27 @@ impl Report {
 impl Row {
     /// Returns how many times better Warren's value is, if both values are positive and not counts.
     pub fn advantage(&self) -> Option<f64> {
-        let positive = |value: Option<f64>| value.filter(|value| *value > 0.0 && !self.is_count);
-        let ratio = positive(self.warren)? / positive(self.rabbitmq)?;
-        Some(if self.less_is_better {
-            ratio.recip()
+        self.advantage_of(self.warren?, self.rabbitmq?)
+    }
+
+    fn advantage_of(&self, warren: f64, rabbitmq: f64) -> Option<f64> {
+        let ratio = if self.less_is_better {
+            rabbitmq / warren
         } else {
-            ratio
-        })
+            warren / rabbitmq
+        };
+        (warren > 0.0 && rabbitmq > 0.0 && !self.is_count).then_some(ratio)
+    }
+
+    /// Formats the lowest and the highest advantage in a round.
+    fn range_text(&self) -> String {
+        let rounds = self.rounds.iter();
+        let advantages = rounds.filter_map(|&(ours, theirs)| self.advantage_of(ours, theirs));
+        let low = advantages.clone().reduce(f64::min);
+        match low.zip(advantages.reduce(f64::max)) {
+            Some((low, high)) => format!("{} to {}", significant(low, 2), significant(high, 2)),
+            None => "n/a".to_owned(),
+        }
     }
 
     /// Formats [`Self::advantage`].
@@ -124,9 +152,12 @@ pub(super) mod tests {
     /// Returns a report in which Warren is ahead, behind, and without a result.
     pub fn sample() -> Report {
         let json = r#"{"base": "RabbitMQ 4", "rows": [
-            {"title": "A <b>", "figure": "confirms/s", "less_is_better": false, "base": 8951.2, "other": 105432.0},
-            {"title": "Idle", "figure": "CPU, cores", "less_is_better": true, "base": 0.025, "other": 0.1},
-            {"title": "Broken", "figure": "calls/s", "less_is_better": false, "base": 10, "other": null}]}"#;
+            {"title": "A <b>", "figure": "confirms/s", "less_is_better": false, "base": 8951.2, "other": 105432.0,
+             "base_runs": [8951.2, 10000, 8000], "other_runs": [105432.0, 90000, 120000]},
+            {"title": "Idle", "figure": "CPU, cores", "less_is_better": true, "base": 0.025, "other": 0.1,
+             "base_runs": [0.02, 0.03], "other_runs": [0.1, 0.1]},
+            {"title": "Broken", "figure": "calls/s", "less_is_better": false, "base": 10, "other": null,
+             "base_runs": [10], "other_runs": []}]}"#;
         Report::parse(json, "Two cores.".to_owned()).expect("the sample should parse")
     }
 
@@ -135,9 +166,9 @@ pub(super) mod tests {
         let table = sample().markdown();
         let rows: Vec<&str> = table.lines().skip(2).take(3).collect();
         let expected = [
-            "| A <b> | confirms/s | 105,000 | 8,950 | 12× |",
-            "| Idle | CPU, cores | 0.100 | 0.0250 | 0.25× |",
-            "| Broken | calls/s | failed | 10.0 | n/a |",
+            "| A <b> | confirms/s | 105,000 | 8,950 | 12× | 9.0 to 15 |",
+            "| Idle | CPU, cores | 0.100 | 0.0250 | 0.25× | 0.20 to 0.30 |",
+            "| Broken | calls/s | failed | 10.0 | n/a | n/a |",
         ];
         assert_eq!(rows, expected);
     }
