@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::record::{self, Address, HEADER_BYTES};
 
-/// Recursively copies a directory that is in use, and starts over if a file is removed or renamed
-/// meanwhile.
+/// Recursively copies a directory that is in use, and starts over if a file is created, removed or
+/// renamed meanwhile.
 ///
 /// Files are copied in ascending order of `rank`. A file that describes other files must be copied
 /// before them.
@@ -22,11 +22,15 @@ pub fn copy_in_use(from: &Path, to: &Path, rank: fn(&str) -> u32) {
 
 fn copy(from: &Path, to: &Path, rank: fn(&str) -> u32) -> std::io::Result<()> {
     std::fs::create_dir(to)?;
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(from)? {
-        names.push(entry?.file_name().into_string().unwrap());
-    }
-    names.sort_by_key(|name| (rank(name), name.clone()));
+    let list = || -> std::io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in std::fs::read_dir(from)? {
+            names.push(entry?.file_name().into_string().unwrap());
+        }
+        names.sort_by_key(|name| (rank(name), name.clone()));
+        Ok(names)
+    };
+    let names = list()?;
     for name in &names {
         if from.join(name).is_dir() {
             copy(&from.join(name), &to.join(name), rank)?;
@@ -34,9 +38,10 @@ fn copy(from: &Path, to: &Path, rank: fn(&str) -> u32) -> std::io::Result<()> {
             std::fs::copy(from.join(name), to.join(name))?;
         }
     }
-    // A file that was renamed during the copy may contain a mix of two files' bytes.
-    for name in &names {
-        from.join(name).metadata()?;
+    // A file that was renamed during the copy may contain a mix of two files' bytes, and a copied
+    // file may describe one that was created after the listing.
+    if list()? != names {
+        return Err(ErrorKind::NotFound.into());
     }
     Ok(())
 }
