@@ -316,6 +316,7 @@ class Model:
 
     def die(self, queue: Queue, message: Message, reason: str) -> None:
         if not queue.rule("dead-letter-exchange"):
+            leave_out("dead-letter-exchange" in queue.policies[USERS], "Warren takes the dead-letter exchange from a policy that the queue skips")
             leave_out(self.event.sender or (queue.quorum and self.closing), "nothing tells when a message has come that dies without a dead letter")
             return
         limited = min(queue.limit("max-length"), queue.limit("max-length-bytes")) < inf
