@@ -248,10 +248,10 @@ impl Shards {
     /// on the disk if the entry is not cached.
     ///
     /// # Errors
-    /// Fails if the storage cannot be read.
+    /// Fails if the storage cannot be read, and with [`StorageError::Closed`] if the group is not
+    /// open. A group that is opening already applies entries, and `None` would mean damage there.
     pub fn read(&self, shard: ShardId, index: u64) -> Result<Option<Bytes>, StorageError> {
-        self.group(shard)
-            .map_or(Ok(None), |group| group.read(index))
+        self.group(shard).ok_or(StorageError::Closed)?.read(index)
     }
 
     /// Declares that the replica's current state no longer needs the entries up to `through`. The

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use warren_model::NodeId;
+use warren_storage::StorageError;
 
 use super::cluster::{SHARD, ShardCluster, eventually, ids, texts};
 use crate::ChangeError;
@@ -54,6 +55,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
         world.at(node).close(SHARD).await;
         assert!(!world.at(node).is_open(SHARD));
         assert_eq!(world.at(node).status(SHARD), None);
+        assert_eq!(world.at(node).read(SHARD, 15), Err(StorageError::Closed));
     }
     assert!(world.at(leader).propose(SHARD, term, &["by others".into()]));
     eventually("the entry is applied", || {
