@@ -170,8 +170,9 @@ fn disputed_table(options: &mut Options) {
     // A stop stores the table. The second one hands the leadership back to the first node.
     add_fault_of(options, FaultKind::Stop, 0, 1..4);
     add_fault_of(options, absence, 2, 5..18);
-    add_fault_of(options, FaultKind::Stop, 1, 8..11);
-    add_fault_of(options, FaultKind::LostState, 0, 10..11);
+    add_fault_of(options, FaultKind::Stop, 1, 8..10);
+    // Unless a running peer sees it stop, the node waits for the absent one, and nothing is disputed.
+    add_fault_of(options, FaultKind::LostState, 0, 12..13);
 }
 
 /// The node has every confirmed message, but cannot know that.
