@@ -102,6 +102,18 @@ def test_create_needs_an_empty_directory_and_a_durable_queue(tmp_path, node, vho
     assert "3 messages" in warrenctl(None, "backup", "verify", tmp_path).stdout
 
 
+@pytest.mark.parametrize("url", ["s3://acme/once", "S3:/acme/once", "s3:acme", "s3//acme", "https://example.invalid/once"])
+def test_url_is_not_taken_for_a_directory(tmp_path, node, url):
+    for command in (["create"], ["verify"], ["restore"], ["extract", "repository"]):
+        assert "expected a path on this machine" in warrenctl(node, "backup", *command, url, cwd=tmp_path, status=64).stderr
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_name_of_a_backup_may_contain_a_time(tmp_path, node):
+    warrenctl(node, "backup", "create", "2027-01-10T03:00:00+01:00", cwd=tmp_path)
+    assert (tmp_path / "2027-01-10T03:00:00+01:00" / "manifest.json").is_file()
+
+
 def test_create_starts_over_at_most_twice(tmp_path, node):
     with intercepted(node, lambda steps: 503 if steps[-1] == "backup" else None) as proxy:
         assert warrenctl(proxy, "backup", "create", tmp_path, status=69).stderr.count("starting over") == 2

@@ -19,7 +19,7 @@ use super::destination::Destination;
 use super::time;
 use crate::cli::Format;
 use crate::commands::backup::progress::Progress;
-use crate::commands::backup::{STANDARD_STREAM, verify};
+use crate::commands::backup::{STANDARD_STREAM, local_path, verify};
 use crate::commands::context::with_progress;
 use crate::failure::Failure;
 use crate::output::{self, count};
@@ -35,6 +35,7 @@ pub struct Options {
     #[command(flatten)]
     destination: Destination,
     /// A new or empty directory for the backup.
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Take the newest instant not after this RFC 3339 time, or age such as 10m [default: the newest].
     #[arg(long, value_name = "TIME")]

@@ -62,7 +62,7 @@ impl<'a> Report<'a> {
                 interrupted
             ),
             self.skipped("would skip"),
-            self.removed("would be removed at once"),
+            self.removed("would leave their queues at once"),
             messages(self.sum(|queue| queue.expired)),
             messages(self.remaining()),
         )
@@ -77,8 +77,11 @@ impl<'a> Report<'a> {
                 "the copy is inert: it has no bindings, policies, limits, TTLs or dead-lettering\n";
         }
         if !self.departures.is_empty() {
-            text += &self.removed("removed at once");
-            text += &format!("remaining: {}\n", messages(self.remaining()));
+            text += &self.removed("left their queues at once");
+            text += &format!(
+                "remaining in their queues: {}\n",
+                messages(self.remaining())
+            );
         }
         text
     }
