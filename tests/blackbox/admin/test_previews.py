@@ -110,6 +110,17 @@ def test_displaced_or_detached_policy_is_reported(node):
     assert "dead-letter" not in warnings
 
 
+def test_policy_that_loses_only_by_its_name_is_reported(node):
+    fill(node, "tied", 1)
+
+    def declare(name, priority):
+        return warrenctl(node, "policy", "declare", name, "--pattern", "^tied$", "--priority", str(priority), "--set", "max-length=9").stderr
+
+    assert "does not get" not in declare("tie-a", 0)
+    assert "queue 'tied' in vhost '/' does not get policy 'tie-b', because 'tie-a' has the same priority" in declare("tie-b", 0)
+    assert "does not get" not in declare("tie-c", -1) + declare("tie-b", 1)
+
+
 def test_policy_is_not_set_if_its_preview_times_out():
     changes = []
 

@@ -8,7 +8,7 @@ use super::queue_settings::settings_of;
 use super::restored_copy::is_restored_copy;
 use super::session_queues::{add_implicit_settings, remove_default_delivery_limit};
 use super::skipped::{self, SkippedPolicy};
-use super::{CompiledPolicy, Policies, PolicyTarget, delivery_rate};
+use super::{CompiledPolicy, Policies, PolicyTarget, delivery_rate, select_policy};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::Policy;
@@ -143,6 +143,32 @@ impl ProposedPolicies {
         after
             .map(|policy| skipped::describe(policy, kind))
             .collect()
+    }
+
+    /// Returns the new or changed policies that match a queue, each with the policy that applies
+    /// instead only because its name sorts first.
+    pub fn lost_ties(&self, queue: &QueueCopy, new_arguments: Option<&[u8]>) -> Vec<[&Policy; 2]> {
+        if queue.fixed_settings.is_some() {
+            return Vec::new();
+        }
+        let kind = type_name(new_arguments.unwrap_or(&queue.arguments));
+        let object = PolicyTarget::Queue(&queue.name, kind);
+        let mut ties = Vec::new();
+        for (before, after) in [
+            (&self.before.user, &self.after.user),
+            (&self.before.operator, &self.after.operator),
+        ] {
+            let changed = after.values().filter(|new| {
+                let old = before.get(&new.policy.name);
+                old.is_none_or(|old| old.policy != new.policy) && new.applies(object)
+            });
+            ties.extend(changed.filter_map(|CompiledPolicy { policy, .. }| {
+                let applied = select_policy(after, object)?;
+                (applied.priority == policy.priority && applied.name != policy.name)
+                    .then_some([policy, applied])
+            }));
+        }
+        ties
     }
 
     /// Returns the differences in the settings of an exchange, given its arguments before and after the

@@ -20,7 +20,7 @@ use warren_model::{Definition, QueueSettings};
 use warren_node::Node;
 use warren_queue::preview::Restriction;
 use warren_routing::{
-    Pattern, ProposedPolicies, QueueCopy, SettingChange, SkippedPolicy, Table, changed_arguments,
+    Pattern, ProposedPolicies, QueueCopy, SettingChange, Table, changed_arguments,
 };
 
 /// The changes that concern the settings of one virtual host's queues and exchanges.
@@ -135,11 +135,12 @@ impl Proposal {
             }
             after = last;
             let proposal = self.clone();
-            let examine = move |object| (proposal.newly_skipped(&object), proposal.examine(object));
+            let examine =
+                move |object| (proposal.unused_policies(&object), proposal.examine(object));
             let compare_all = move || Vec::from_iter(objects.into_iter().map(examine));
-            for (skipped, (comparison, candidate)) in run_blocking(compare_all).await {
-                for (queue, policy) in skipped {
-                    report.warn_of_queue(&self.vhost, &queue, format!("skips {policy}"));
+            for (unused, (comparison, candidate)) in run_blocking(compare_all).await {
+                for (queue, effect) in unused {
+                    report.warn_of_queue(&self.vhost, &queue, effect);
                 }
                 if let Some(comparison) = comparison {
                     may_release |= comparison.may_release;
@@ -266,8 +267,8 @@ impl Proposal {
         (objects, names.pop())
     }
 
-    /// Returns the policies that a queue begins to skip, each with the queue's name.
-    fn newly_skipped(&self, object: &Object) -> Vec<(String, SkippedPolicy)> {
+    /// Describes the policies that seem meant for a queue but do not apply, each with the queue's name.
+    fn unused_policies(&self, object: &Object) -> Vec<(String, String)> {
         let Object::Queue(queue) = object else {
             return Vec::new();
         };
@@ -280,7 +281,15 @@ impl Proposal {
             .get(&target)
             .map(|update| &update.arguments[..]);
         let skipped = self.policies.newly_skipped(queue, arguments).into_iter();
-        skipped.map(|policy| (queue.name.clone(), policy)).collect()
+        let ties = self.policies.lost_ties(queue, arguments).into_iter();
+        let ties = ties.map(|[unused, applied]| {
+            format!(
+                "does not get policy '{}', because '{}' has the same priority and its name sorts first",
+                unused.name, applied.name
+            )
+        });
+        let effects = skipped.map(|policy| format!("skips {policy}")).chain(ties);
+        effects.map(|effect| (queue.name.clone(), effect)).collect()
     }
 
     fn examine(&self, object: Object) -> (Option<ObjectComparison>, Option<Candidate>) {
