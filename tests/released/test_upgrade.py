@@ -125,6 +125,22 @@ def test_top_includes_the_nodes_of_the_previous_release(tmp_path: Path) -> None:
     assert views["queue"]["rows"][0]["leader"] == views["shard"]["rows"][0]["leader"] == "node2"
 
 
+def test_delivery_rate_is_shown_as_inactive_until_the_last_node_is_upgraded(tmp_path: Path) -> None:
+    def rules() -> list[str]:
+        return [rule["key"] for rule in cluster.api(1).get("queues", "/", "throttled")["rules"]]
+
+    with nodes_of(tmp_path, FOLDER / NEWEST, binary=released_server()) as cluster:
+        restart(cluster, 1, cluster.binary)
+        declared = warrenctl(cluster.nodes[0], "queue", "declare", "throttled", "--argument", "x-delivery-rate=5")
+        assert "has no effect: x-delivery-rate" in declared.stderr
+        assert "delivery-rate" not in rules()
+        [finding] = [one for one in cluster.api(1).get("doctor")["findings"] if "x-delivery-rate" in one["summary"]]
+        assert finding["remedy"].startswith("Upgrade the remaining nodes")
+        for number in (2, 3):
+            restart(cluster, number, cluster.binary)
+        eventually(lambda: "delivery-rate" in rules(), 20, "the rate applies")
+
+
 @pytest.mark.timeout(600)
 def test_upgrade_as_in_the_manual(tmp_path: Path) -> None:
     """Runs the manual's commands for the upgrade and for both ways back, each with the warrenctl that is installed at the time."""

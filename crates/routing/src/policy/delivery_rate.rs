@@ -49,6 +49,12 @@ pub(super) fn check(declare: &DeclareQueue) -> Result<(), Refusal> {
     }
 }
 
+/// Returns false for the keys of the settings that [`remove_below_level`] removes.
+pub(super) fn is_key_active(key: &str, level: FeatureLevel) -> bool {
+    let is_key = |argument: &&str| argument.strip_prefix("x-") == Some(key);
+    level >= FeatureLevel::DELIVERY_RATE || !ARGUMENTS.iter().any(is_key)
+}
+
 /// Removes the rate while a node of an earlier release, which ignores it, could lead the queue.
 pub(super) fn remove_below_level(settings: &mut QueueSettings, level: FeatureLevel) {
     (settings.delivery_rate).take_if(|_| level < FeatureLevel::DELIVERY_RATE);

@@ -189,7 +189,9 @@ impl Table {
             }
             Some((key, value.to_owned_value(), source))
         };
-        KEYS.iter().filter_map(|(key, _)| sourced(key)).collect()
+        let keys = KEYS.iter().map(|(key, _)| *key);
+        let active = keys.filter(|key| delivery_rate::is_key_active(key, self.level()));
+        active.filter_map(sourced).collect()
     }
 }
 

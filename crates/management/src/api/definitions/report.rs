@@ -88,9 +88,10 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Impo
                 }
             }
         }
+        let level = node.metadata().table().level();
         let ineffective_entries = |definition: &Definition| {
             let object = definition.to_string();
-            let parts = without_effect(definition).into_iter();
+            let parts = without_effect(definition, level).into_iter();
             parts.map(|key| entry(&object, &key)).collect::<Vec<_>>()
         };
         ineffective.extend(chunk.iter().flat_map(ineffective_entries));

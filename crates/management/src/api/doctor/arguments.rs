@@ -8,7 +8,7 @@ use crate::limits::CHUNK_SIZE;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::Destination;
-use warren_model::{QueueId, QueueSettings};
+use warren_model::{FeatureLevel, QueueId, QueueSettings};
 use warren_node::{ConnectionOutline, Node, NodeResponses};
 use warren_routing::{DELAYED, ExchangeView, QueueView, STREAM, Table};
 
@@ -28,8 +28,13 @@ struct Objects {
 }
 
 impl IgnoredArguments {
-    pub(super) fn add_queue(&mut self, queue: &QueueView<'_>, settings: &QueueSettings) {
-        let ignored = ignored_arguments::of_queue(queue.arguments, Some(settings));
+    pub(super) fn add_queue(
+        &mut self,
+        queue: &QueueView<'_>,
+        settings: &QueueSettings,
+        level: FeatureLevel,
+    ) {
+        let ignored = ignored_arguments::of_queue(queue.arguments, Some(settings), level);
         self.add(queue.vhost, ignored, || {
             Destination::Queue(queue.name.into())
         });
@@ -181,10 +186,13 @@ fn ignored_argument(
         argument.name,
         describe_referrers(noun, name, objects.count)
     );
-    let remedy = format!(
-        "Correct or remove the argument in the application. {step} If it does no harm, pass \
-         `--ignore argument-ignored` to the doctor."
-    );
+    let remedy = match argument.awaits_upgrade() {
+        true => "Upgrade the remaining nodes, which `warrenctl cluster status` names.".to_owned(),
+        false => format!(
+            "Correct or remove the argument in the application. {step} If it does no harm, pass \
+             `--ignore argument-ignored` to the doctor."
+        ),
+    };
     let finding = Finding::warning(Check::ArgumentIgnored, summary, remedy);
     Some(match &objects.first {
         Destination::Queue(_) => finding.on_queue(vhost, name),

@@ -277,7 +277,7 @@ pub(super) async fn check_objects(
         let queues = table.queues_after(vhost, after).take(CHUNK_SIZE);
         let queues = queues.inspect(|queue| {
             let settings = table.queue_settings(queue);
-            ignored.add_queue(queue, &settings);
+            ignored.add_queue(queue, &settings, table.level());
             skipped.add_queue(table, queue);
             check_delays(table, queue, findings);
             non_durable.add_non_durable_sources(table, queue);

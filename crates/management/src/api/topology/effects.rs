@@ -11,8 +11,8 @@ use crate::json::arguments;
 use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
-use warren_model::Definition;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
+use warren_model::{Definition, FeatureLevel};
 use warren_routing::{MIGRATING_QUEUE, QUEUE_VERSION, is_setting_policy_key};
 
 /// Policy keys that take effect but are not queue settings.
@@ -33,10 +33,12 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 
 /// Returns the keys of a definition that have no effect. Keys unknown to RabbitMQ are included,
 /// since they may be misspelled.
-pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
+pub(crate) fn without_effect(definition: &Definition, level: FeatureLevel) -> Vec<String> {
     let names = |all: Vec<IgnoredArgument>| all.into_iter().map(|ignored| ignored.name).collect();
     match definition {
-        Definition::Queue(queue) => names(ignored_arguments::of_queue(&queue.arguments, None)),
+        Definition::Queue(queue) => {
+            names(ignored_arguments::of_queue(&queue.arguments, None, level))
+        }
         Definition::Exchange(exchange) => names(ignored_arguments::of_exchange(
             &exchange.kind,
             &exchange.arguments,
@@ -94,8 +96,8 @@ fn unsupported_keys(entries: &[u8], is_accepted: impl Fn(&str, &Value) -> bool) 
 
 /// Builds the header that lists a definition's keys without effect, separated by commas and
 /// percent-encoded where necessary. The map is empty if all keys take effect.
-pub(crate) fn without_effect_header(definition: &Definition) -> HeaderMap {
-    header_from_names(without_effect(definition).iter().map(String::as_str))
+pub(crate) fn without_effect_header(definition: &Definition, level: FeatureLevel) -> HeaderMap {
+    header_from_names(without_effect(definition, level).iter().map(String::as_str))
 }
 
 /// Builds that header from arbitrary names, such as the objects skipped by an import.

@@ -152,7 +152,8 @@ pub(crate) async fn put(
         .table()
         .read()
         .translate_exchange(&mut declare);
-    let headers = effects::without_effect_header(&Definition::Exchange(declare.clone()));
+    let level = node.metadata().table().level();
+    let headers = effects::without_effect_header(&Definition::Exchange(declare.clone()), level);
     propose_if_permitted(&node, &access, Command::DeclareExchange(declare)).await?;
     Ok((put_status(existed), headers))
 }

@@ -6,9 +6,9 @@
 
 use std::sync::LazyLock;
 use warren_amqp091::{Table as FieldTable, Value};
-use warren_model::QueueSettings;
 use warren_model::delivery_rate::DeliveryRate;
 use warren_model::mqtt::queues::{ENDS_WITH_MEMBERS_ARGUMENT, EXPIRY_REQUESTED_ARGUMENT};
+use warren_model::{FeatureLevel, QueueSettings};
 use warren_routing::{
     ARGUMENT_ALIASES, DELAYED, DELAYED_ALIAS, DELAYED_TYPE, FEDERATION_UPSTREAM, GroupByError,
     QUEUE_VERSION, STREAM, group_by_argument, setting_arguments,
@@ -98,6 +98,8 @@ enum Cause {
     Needs(&'static str),
     /// The object was stored with an alias, but not with the same value for this argument.
     Untranslated(&'static str),
+    /// The cluster's feature level is too low.
+    Upgrade,
     /// A sentence that explains it.
     Other(&'static str),
 }
@@ -105,7 +107,11 @@ enum Cause {
 const NOT_FOR_STREAMS: Cause = Cause::Other("Streams do not support it.");
 
 /// Examines a queue. Without `settings`, assumes that policies supply whatever an argument needs.
-pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<IgnoredArgument> {
+pub(crate) fn of_queue(
+    raw: &[u8],
+    settings: Option<&QueueSettings>,
+    level: FeatureLevel,
+) -> Vec<IgnoredArgument> {
     let arguments = FieldTable::parse(raw).unwrap_or_default();
     let is_stream = text(arguments, "x-queue-type") == Some(STREAM.as_bytes());
     let lacks_deduplication = settings.is_some_and(|all| all.deduplication.is_none());
@@ -137,9 +143,11 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
         DeliveryRate::BURST_ARGUMENT if DeliveryRate::burst_from_value(&value).is_none() => {
             unsupported
         }
-        DeliveryRate::ARGUMENT if lacks_rate => Some(Cause::Other(
-            "It takes effect once all nodes run this release.",
-        )),
+        DeliveryRate::ARGUMENT | DeliveryRate::BURST_ARGUMENT
+            if level < FeatureLevel::DELIVERY_RATE =>
+        {
+            Some(Cause::Upgrade)
+        }
         DeliveryRate::BURST_ARGUMENT if lacks_rate => Some(Cause::Needs(DeliveryRate::ARGUMENT)),
         DEDUPLICATION if !matches!(value, Value::Bool(_)) => unsupported,
         "x-cache-size" | "x-cache-ttl" if value.as_integer().is_none_or(|n| n <= 0) => unsupported,
@@ -217,6 +225,11 @@ pub(crate) fn of_consumer(kind: &str, raw: &[u8]) -> Vec<IgnoredArgument> {
 }
 
 impl IgnoredArgument {
+    /// Whether the argument is correct, and takes effect when the cluster's upgrade ends.
+    pub(crate) fn awaits_upgrade(&self) -> bool {
+        self.cause == Cause::Upgrade
+    }
+
     /// Returns sentences that say why the argument has no effect, or `None` if it seems to be
     /// application metadata. This is slower than finding the argument.
     pub(crate) fn explain(&self) -> Option<String> {
@@ -237,6 +250,7 @@ impl IgnoredArgument {
             Cause::NeedsType(kind) => format!("It needs an exchange of type '{kind}'."),
             Cause::Needs(other) => format!("It needs '{other}'."),
             Cause::Untranslated(native) => format!("Use '{native}' instead."),
+            Cause::Upgrade => "It takes effect once all nodes run this release.".to_owned(),
             Cause::Other(sentence) => suggestion.unwrap_or_else(|| sentence.to_owned()),
         })
     }

@@ -118,7 +118,8 @@ pub(crate) async fn put(
 ) -> Result<(StatusCode, HeaderMap), Error> {
     let existed = find_policy(&node, kind, &vhost, &name).is_ok();
     let policy = requested_policy(kind, vhost, name, &body)?;
-    let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
+    let level = node.metadata().table().level();
+    let headers = effects::without_effect_header(&Definition::Policy(policy.clone()), level);
     let put = authorize::put_policy(&node, &access, policy).await?;
     propose_change(&node, put).await?;
     Ok((put_status(existed), headers))

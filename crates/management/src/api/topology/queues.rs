@@ -484,7 +484,8 @@ pub(crate) async fn put(
         .read()
         .check_supported_values(&declared)?;
     let is_new = declare_queue(&node, &access, declared.clone()).await?;
-    let headers = effects::without_effect_header(&Definition::Queue(declared));
+    let level = node.metadata().table().level();
+    let headers = effects::without_effect_header(&Definition::Queue(declared), level);
     Ok((put_status(!is_new), headers))
 }
 

@@ -79,7 +79,7 @@ async fn update(
         set_properties(&mut wanted, body)?;
         (
             table.plan_update(&wanted)?,
-            effects::without_effect_header(&wanted),
+            effects::without_effect_header(&wanted, table.level()),
             absent_names(&table, vhost, &target, &remove),
         )
     };

@@ -96,8 +96,9 @@ impl TopologyFile {
         let is_export = is_native_export(&lists);
         file.leave_out_client_objects(is_export);
         file.adapt_to(node, is_export);
+        let level = node.metadata().table().level();
         for definition in &file.definitions {
-            let notes = without_effect(definition).into_iter().map(|what| {
+            let notes = without_effect(definition, level).into_iter().map(|what| {
                 let object = definition.to_string();
                 WithoutEffect { object, what }
             });
