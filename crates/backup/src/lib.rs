@@ -11,6 +11,7 @@ mod definitions;
 mod directory;
 mod follow;
 mod frame;
+mod location;
 pub mod repository;
 
 pub use definitions::{List, Row, Scope};
@@ -23,6 +24,7 @@ pub use follow::{
     Increment, InstantHeader, InstantSummary, Received, Witness, needed_holders,
 };
 pub use frame::*;
+pub use location::{local_path, looks_remote};
 
 /// The newest version of the format. Only a backup with [`Manifest::missing_queues`] has it, so that no
 /// earlier release takes it for a complete one.

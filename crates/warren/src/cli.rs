@@ -1,6 +1,7 @@
 //! The command line of `warren`.
 
 use crate::dev::Setting;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::path::PathBuf;
@@ -129,6 +130,7 @@ pub(crate) enum Command {
     )]
     Export {
         /// The directory for the files; it is created if necessary.
+        #[arg(value_parser = PathBufValueParser::new().try_map(warren_backup::local_path))]
         dir: PathBuf,
         #[command(flatten)]
         survivors: Survivors,

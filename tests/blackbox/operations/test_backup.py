@@ -9,7 +9,7 @@ import pytest
 
 from backups import STREAM, assert_every_state, await_exit, await_line, confirming, create, every_state, intercepted, restore, started
 from launcher import TIMEOUT_S, Cluster, listen
-from programs import warrenctl
+from programs import WARREN, run, warrenctl
 from replicated import bodies, fill
 from small_disks import MIB, consume_exactly, publish_confirmed
 from targets import REPOSITORY, eventually
@@ -102,10 +102,11 @@ def test_create_needs_an_empty_directory_and_a_durable_queue(tmp_path, node, vho
     assert "3 messages" in warrenctl(None, "backup", "verify", tmp_path).stdout
 
 
-@pytest.mark.parametrize("url", ["s3://acme/once", "S3:/acme/once", "s3:acme", "s3//acme", "https://example.invalid/once"])
+@pytest.mark.parametrize("url", ["s3://acme/once", "remote:acme"])
 def test_url_is_not_taken_for_a_directory(tmp_path, node, url):
     for command in (["create"], ["verify"], ["restore"], ["extract", "repository"]):
         assert "expected a path on this machine" in warrenctl(node, "backup", *command, url, cwd=tmp_path, status=64).stderr
+    assert "expected a path on this machine" in run(WARREN, "export", url, cwd=tmp_path, status=2).stderr
     assert list(tmp_path.iterdir()) == []
 
 

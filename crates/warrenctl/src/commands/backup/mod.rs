@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use warren_backup::{ReadError, Scope, WriteError};
 
 use super::Context;
@@ -39,7 +39,7 @@ pub enum Verb {
     #[command(after_help = "Example: warrenctl backup verify /backups/monday")]
     Verify {
         /// The backup's directory or archive, or `-` for standard input.
-        #[arg(value_parser = local_path())]
+        #[arg(value_parser = PathBufValueParser::new().try_map(warren_backup::local_path))]
         dir: PathBuf,
     },
     /// Verify a backup and load it into the cluster. Drops no live message.
@@ -70,7 +70,7 @@ pub enum Verb {
 #[derive(Debug, clap::Args)]
 pub struct Selection {
     /// The backup's directory on this machine, an archive to restore, or `-` for a piped archive.
-    #[arg(value_parser = local_path())]
+    #[arg(value_parser = PathBufValueParser::new().try_map(warren_backup::local_path))]
     dir: PathBuf,
     /// Only this virtual host, without users and global parameters.
     #[arg(long)]
@@ -100,22 +100,6 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Status(options) => status::run(options, context.format, context.quiet),
         Verb::Extract(options) => extract::run(options, context.format, context.quiet),
     }
-}
-
-/// Parses the path of a single backup. A URL would silently name a directory on this machine.
-fn local_path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
-        let text = path.to_string_lossy().to_ascii_lowercase();
-        // Other colons are allowed, because names of backups often contain a time.
-        let has_scheme = (text.split('/').next()).is_some_and(|first| first.ends_with(':'));
-        if has_scheme || text.starts_with("s3:") || text.starts_with("s3//") {
-            return Err(
-                "expected a path on this machine; `warrenctl backup follow` stores instants in S3, and \
-                 `warrenctl backup extract` turns one into a backup; begin a local path of this form with ./",
-            );
-        }
-        Ok(path)
-    })
 }
 
 impl From<ReadError> for Failure {

@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use serde_json::json;
 use warren_backup::repository::{
     Catalog, ChainId, ChainReader, InstantRef, RepositoryError, Store, check_instant,
@@ -19,7 +20,7 @@ use super::destination::Destination;
 use super::time;
 use crate::cli::Format;
 use crate::commands::backup::progress::Progress;
-use crate::commands::backup::{STANDARD_STREAM, local_path, verify};
+use crate::commands::backup::{STANDARD_STREAM, verify};
 use crate::commands::context::with_progress;
 use crate::failure::Failure;
 use crate::output::{self, count};
@@ -35,7 +36,7 @@ pub struct Options {
     #[command(flatten)]
     destination: Destination,
     /// A new or empty directory for the backup.
-    #[arg(value_parser = local_path())]
+    #[arg(value_parser = PathBufValueParser::new().try_map(warren_backup::local_path))]
     dir: PathBuf,
     /// Take the newest instant not after this RFC 3339 time, or age such as 10m [default: the newest].
     #[arg(long, value_name = "TIME")]
