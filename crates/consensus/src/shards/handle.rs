@@ -249,7 +249,7 @@ impl Shards {
     ///
     /// # Errors
     /// Fails if the storage cannot be read, and with [`StorageError::Closed`] if the group is not
-    /// open. A group that is opening already applies entries, and `None` would mean damage there.
+    /// open. An opening group already applies entries, so callers would take `None` for damage.
     pub fn read(&self, shard: ShardId, index: u64) -> Result<Option<Bytes>, StorageError> {
         self.group(shard).ok_or(StorageError::Closed)?.read(index)
     }

@@ -139,7 +139,6 @@ impl Salvage {
                 salvage.failure = Some(Failure::of_entry(&error));
                 None
             }
-            // The Raft group may not have started yet.
             Ok(None) => {
                 let cause = format!(
                     "entry {index} is not in the log of shard {}",

@@ -320,7 +320,7 @@ impl Worker {
 }
 
 /// Reads a source, fetches what it lacks, and sends the result to the worker. Ends without one if
-/// the node is stopping.
+/// the node is stopping, or the group has closed.
 async fn inspect(
     handles: Arc<WorkerHandles>,
     generation: Generation,

@@ -149,7 +149,7 @@ impl ShardReader {
         read: Result<Option<T>, StorageError>,
     ) -> Option<T> {
         read.unwrap_or_else(|error| {
-            if self.last_error.as_ref() != Some(&error) {
+            if error != StorageError::Closed && self.last_error.as_ref() != Some(&error) {
                 tracing::error!(shard = self.shard.0, ?source, %error, "failed to read messages from disk");
                 self.handles.workers.report_read_error(self.shard, &error);
                 self.last_error = Some(error);
