@@ -134,6 +134,8 @@ def test_delivery_rate_is_shown_as_inactive_until_the_last_node_is_upgraded(tmp_
         declared = warrenctl(cluster.nodes[0], "queue", "declare", "throttled", "--argument", "x-delivery-rate=5")
         assert "has no effect: x-delivery-rate" in declared.stderr
         assert "delivery-rate" not in rules()
+        preview = cluster.api(1).post("policies", "/", "slow", "preview", body={"pattern": "^throttled$", "definition": {"delivery-rate": 5, "max-length": 9}})
+        assert [setting["key"] for group in preview["settings"] for setting in group["settings"]] == ["max-length"]
         [finding] = [one for one in cluster.api(1).get("doctor")["findings"] if "x-delivery-rate" in one["summary"]]
         assert finding["remedy"].startswith("Upgrade the remaining nodes")
         for number in (2, 3):

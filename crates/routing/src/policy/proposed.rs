@@ -120,7 +120,8 @@ impl ProposedPolicies {
             };
             (settings, side)
         });
-        let changes = compare(&before.1, &after.1);
+        let mut changes = compare(&before.1, &after.1);
+        changes.retain(|change| delivery_rate::is_key_active(change.key, self.level));
         ([before.0, after.0], changes)
     }
 
@@ -145,30 +146,30 @@ impl ProposedPolicies {
             .collect()
     }
 
-    /// Returns the new or changed policies that match a queue, each with the policy that applies
-    /// instead only because its name sorts first.
+    /// Returns a new or changed policy that matches a queue, with the policy that applies instead only
+    /// because its name sorts first. Operator policies can add a second pair.
     pub fn lost_ties(&self, queue: &QueueCopy, new_arguments: Option<&[u8]>) -> Vec<[&Policy; 2]> {
         if queue.fixed_settings.is_some() {
             return Vec::new();
         }
         let kind = type_name(new_arguments.unwrap_or(&queue.arguments));
         let object = PolicyTarget::Queue(&queue.name, kind);
-        let mut ties = Vec::new();
-        for (before, after) in [
+        let kinds = [
             (&self.before.user, &self.after.user),
             (&self.before.operator, &self.after.operator),
-        ] {
-            let changed = after.values().filter(|new| {
-                let old = before.get(&new.policy.name);
-                old.is_none_or(|old| old.policy != new.policy) && new.applies(object)
-            });
-            ties.extend(changed.filter_map(|CompiledPolicy { policy, .. }| {
-                let applied = select_policy(after, object)?;
-                (applied.priority == policy.priority && applied.name != policy.name)
-                    .then_some([policy, applied])
-            }));
-        }
-        ties
+        ];
+        let ties = kinds.into_iter().filter_map(|(before, after)| {
+            let applied = select_policy(after, object)?;
+            let loser = after.values().find(|new| {
+                let policy = &new.policy;
+                policy.priority == applied.priority
+                    && policy.name != applied.name
+                    && (before.get(&policy.name)).is_none_or(|old| old.policy != *policy)
+                    && new.applies(object)
+            })?;
+            Some([&loser.policy, applied])
+        });
+        ties.collect()
     }
 
     /// Returns the differences in the settings of an exchange, given its arguments before and after the
