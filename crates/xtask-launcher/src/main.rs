@@ -12,8 +12,8 @@ use std::process::{Command, ExitCode};
 use xtask_launcher::{PROGRAM_PACKAGES, cargo, fast_build, is_root};
 
 const CLUSTER_ESTIMATE: &str =
-    "The first build takes about 25 minutes on two slow cores. Later starts take seconds.";
-const TEST_ESTIMATE: &str = "After the first build, the basic tier takes about 32 minutes on two slow cores, most of it compiling.";
+    "The first build takes about 16 minutes on two cores. Later starts take seconds.";
+const TEST_ESTIMATE: &str = "After the first build, the basic tier takes about 18 minutes on two cores, most of it compiling.";
 const STANDARD_ESTIMATE: &str =
     "After the first build, the standard tier takes about an hour on two slow cores.";
 const PACKAGED_ESTIMATE: &str = "The first packaged build takes about an hour on two cores.";
