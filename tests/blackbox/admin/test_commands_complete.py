@@ -188,7 +188,7 @@ def told(admin_cluster, tmp_path_factory):
     # Another cluster's chain, at which a follower stops.
     chain = folder / "foreign/other-0000000000001-0000000000000001"
     chain.mkdir(parents=True)
-    (chain / "00000000-0000000000001-0-0.instant").touch()
+    (chain / "00000000-0000000000001-0-0-0.instant").touch()
     (folder / "topology.yaml").write_text("exchanges: [{name: applied, type: topic}]")
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
     for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"queue declare s --type stream {IN}",
