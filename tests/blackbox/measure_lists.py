@@ -29,7 +29,8 @@ sys.path[:0] = [str(Path(__file__).parent / "support"), str(Path(__file__).paren
 import wire  # noqa: E402
 from amqp import Connection  # noqa: E402
 from own import OwnCluster  # noqa: E402
-from targets import HOST, REPOSITORY  # noqa: E402
+from programs import WARREN  # noqa: E402
+from targets import HOST  # noqa: E402
 
 PAGE_MARK_S, LIST_MARK_S, SLOWER_MARK = 0.2, 3.0, 0.05
 WINDOW = 2000
@@ -126,7 +127,7 @@ def lists(cluster: OwnCluster, rounds: int) -> bool:
 def load(cluster: OwnCluster, more: list[str], seconds: int) -> tuple[float, float]:
     """Runs the benchmark against all nodes: publishes confirmed a second, and the 99th percentile of their latency in seconds."""
     nodes = ",".join(f"{host}:{port}" for host, port in map(cluster.amqp, cluster.all()))
-    command = [str(REPOSITORY / "target/release/warren-bench"), *LOAD, *more, "--url", nodes, "--seconds", str(seconds)]
+    command = [str(WARREN.with_name("warren-bench")), *LOAD, *more, "--url", nodes, "--seconds", str(seconds)]
     ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds + 120)
     assert ran.returncode == 0, f"{' '.join(command)} ended with {ran.returncode}: {ran.stderr}"
     report = json.loads(ran.stdout.splitlines()[-1])

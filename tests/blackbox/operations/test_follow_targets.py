@@ -12,7 +12,7 @@ from backups import confirming, restore
 from followers import Repository, time_ms
 from launcher import TIMEOUT_S, Cluster, Node
 from load import Consumer, Producer
-from programs import XTASK, warrenctl
+from programs import WARREN, warrenctl
 from small_disks import MIB, publish_confirmed
 from targets import HOST, eventually
 
@@ -101,7 +101,7 @@ def test_follower_takes_under_a_tenth_of_the_throughput(cluster, repository):
 
     load = "load --queues 6 --producers 3 --consumers 6 --size 1024 --confirm 200 --prefetch 2000 --multi-ack --seconds 300".split()
     urls, ratios = ",".join(f"{HOST}:{node.amqp}" for node in cluster.nodes), []
-    with subprocess.Popen([XTASK.with_name("warren-bench"), *load, "--url", urls], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as clients:
+    with subprocess.Popen([WARREN.with_name("warren-bench"), *load, "--url", urls], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as clients:
         try:
             eventually(confirms_per_second, TIMEOUT_S, "the load runs")
             # Alternating runs cancel the machine's drift.

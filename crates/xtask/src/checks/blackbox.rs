@@ -124,6 +124,7 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
         }
         // Only the packaged build has the speed that these tests assert.
         Suite::Timed => {
+            repository.build_load_generator()?;
             let built = repository.build_shipped()?;
             variables.extend([
                 ("WARREN_BIN", built.join("warren")),
