@@ -25,7 +25,7 @@ pub(super) fn start(
     let (port, config) = (rabbitmq::PORTS.mqtt(), data.join("mosquitto.conf"));
     ports::ensure_tcp_free(&[port])?;
     // The limit on messages in flight equals Warren's default `mqtt.prefetch`.
-    let settings = "allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\nmax_inflight_messages 10\n";
+    let settings = "allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\nmax_inflight_messages 100\n";
     fs::write(&config, format!("listener {port} 127.0.0.1\n{settings}"))?;
     let mut command = Command::new(program);
     command.arg("-c").arg(&config);
