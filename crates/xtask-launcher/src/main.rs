@@ -16,7 +16,7 @@ const CLUSTER_ESTIMATE: &str =
 const TEST_ESTIMATE: &str = "After the first build, the basic tier takes about 18 minutes on two cores, most of it compiling.";
 const STANDARD_ESTIMATE: &str =
     "After the first build, the standard tier takes about an hour on two slow cores.";
-const PACKAGED_ESTIMATE: &str = "The first packaged build takes about an hour on two cores.";
+const PACKAGED_ESTIMATE: &str = "The first packaged build takes about 40 minutes on two cores.";
 const FULL_ESTIMATE: &str = "The full tier takes several hours on two cores.";
 /// The exit code for an internal error, from `sysexits.h`.
 const EX_SOFTWARE: u8 = 70;

@@ -57,7 +57,7 @@ pub const MANUAL: &[Workload] = &[
     workload("classic-get-no-ack", "Classic queue, get without acks", First, &[Deliveries], "sequential get-no-ack --queue-type classic"),
     workload("classic-rpc", "Classic queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type classic"),
     workload("classic-latency-1000", "Classic queue at 1,000 messages/s without confirms", First, &[LatencyMedian, Cpu], "load --queue-type classic --size 1024 --rate 1000"),
-    workload("classic-latency-1000-remote", "Classic queue, clients on other nodes, 1,000 messages/s without confirms", Several, &[LatencyMedian, Cpu], "load --queue-type classic --leader-locator client-local --size 1024 --rate 1000"),
+    workload("classic-latency-1000-remote", "Remote classic queue at 1,000/s without confirms", Several, &[LatencyMedian, Cpu], "load --queue-type classic --leader-locator client-local --size 1024 --rate 1000"),
     workload("classic-prefetch-1-remote", "Classic queue, clients on another node, prefetch 1", Several, &[Deliveries], "sequential prefetch-1 --queue-type classic --leader-locator client-local --remote"),
     workload("classic-get-ack-remote", "Classic queue, clients on another node, get and ack", Several, &[Deliveries], "sequential get-ack --queue-type classic --leader-locator client-local --remote"),
     workload("classic-rpc-remote", "Classic queue, clients on another node, RPC", Several, &[RoundTrips], "sequential rpc --queue-type classic --leader-locator client-local --remote"),
