@@ -24,7 +24,7 @@ pub use follow::{
     Increment, InstantHeader, InstantSummary, Received, Witness, needed_holders,
 };
 pub use frame::*;
-pub use location::{local_path, looks_remote};
+pub use location::local_path;
 
 /// The newest version of the format. Only a backup with [`Manifest::missing_queues`] has it, so that no
 /// earlier release takes it for a complete one.

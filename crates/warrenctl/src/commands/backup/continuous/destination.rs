@@ -70,7 +70,8 @@ impl Destination {
             return Ok(Some(location.to_owned()));
         }
         // A mistyped URL, an address for scp or rclone, or `-` would keep the backup on this site.
-        if warren_backup::looks_remote(&text) || text.split('/').next() == Some("-") {
+        let first = text.split('/').next().unwrap_or_default();
+        if first.contains(':') || first == "-" || text.to_ascii_lowercase().starts_with("s3//") {
             return Err(Failure::Usage(
                 "the destination must be a directory or s3://BUCKET/PREFIX; set the server's address in AWS_ENDPOINT_URL, or begin the path of such a directory with ./".to_owned(),
             ));
