@@ -140,7 +140,7 @@ impl Proposal {
             let compare_all = move || Vec::from_iter(objects.into_iter().map(examine));
             for (unused, (comparison, candidate)) in run_blocking(compare_all).await {
                 for (queue, effect) in unused {
-                    report.warn_of_queue(&self.vhost, &queue, effect);
+                    report.warn_of_unused_policy(&self.vhost, &queue, effect);
                 }
                 if let Some(comparison) = comparison {
                     may_release |= comparison.may_release;

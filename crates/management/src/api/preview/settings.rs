@@ -43,6 +43,8 @@ pub(super) struct SettingsReport {
     groups: BTreeMap<(String, &'static str, String), EffectiveChange>,
     ungrouped: u64,
     warnings: Notices,
+    /// These have their own bound, so that they cannot displace a warning of lost messages.
+    unused_policies: Notices,
     outside_scope: Notices,
     /// The exchanges that get another alternate exchange, or none, by virtual host.
     new_alternates: BTreeMap<String, BTreeSet<String>>,
@@ -84,6 +86,11 @@ impl SettingsReport {
         self.warnings.add(vhost, "queue", name, effect);
     }
 
+    /// Like [`Self::warn_of_queue`], for a policy that does not apply to it.
+    pub(super) fn warn_of_unused_policy(&mut self, vhost: &str, name: &str, effect: String) {
+        self.unused_policies.add(vhost, "queue", name, effect);
+    }
+
     /// Records the keys that a policy outside the scope loses.
     pub(super) fn add_foreign_policy(&mut self, policy: &Policy, removed: &[String]) {
         self.add_outside_scope(&policy.vhost, "policy", &policy.name, removed);
@@ -105,6 +112,7 @@ impl SettingsReport {
         preview.settings = self.groups.into_values().collect();
         preview.more_settings = (self.ungrouped > 0).then_some(self.ungrouped);
         preview.warnings.extend(self.warnings.into_lines());
+        preview.warnings.extend(self.unused_policies.into_lines());
         self.outside_scope.into_lines().collect()
     }
 
