@@ -102,7 +102,7 @@ def test_create_needs_an_empty_directory_and_a_durable_queue(tmp_path, node, vho
     assert "3 messages" in warrenctl(None, "backup", "verify", tmp_path).stdout
 
 
-@pytest.mark.parametrize("url", ["s3://acme/once", "remote:acme"])
+@pytest.mark.parametrize("url", ["s3://acme/once", "S3:/acme/once", "s3:acme", "s3//acme", "https://example.invalid/once", "remote:acme"])
 def test_url_is_not_taken_for_a_directory(tmp_path, node, url):
     for command in (["create"], ["verify"], ["restore"], ["extract", "repository"]):
         assert "expected a path on this machine" in warrenctl(node, "backup", *command, url, cwd=tmp_path, status=64).stderr
