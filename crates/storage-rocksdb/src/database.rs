@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, WriteBatch};
+use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
 use crate::compaction::starts_paused;
@@ -24,6 +24,8 @@ const SYNC_NUMBER_KEY: &[u8] = b"sync";
 pub(crate) struct Database {
     db: DB,
     path: PathBuf,
+    block_cache: Cache,
+    block_cache_bytes: usize,
     /// Whether automatic compactions were paused when the database was opened.
     pub(crate) started_paused: bool,
     /// The first corruption that a read or a compaction has detected. Nothing is compacted after it.
@@ -86,7 +88,8 @@ impl Database {
         let watermark = SyncWatermark::open(path)
             .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
         verify::check_before_open(path, &watermark)?;
-        let [layout, state, queue, message] = settings.families();
+        let block_cache = Cache::new_lru_cache(settings.block_cache_bytes);
+        let [layout, state, queue, message] = settings.families(&block_cache);
         let started_paused = starts_paused(path);
         let mut families = [
             (Family::Layout, layout),
@@ -109,6 +112,8 @@ impl Database {
         verify::check_table_files(path, &db)?;
         let database = Database {
             db,
+            block_cache,
+            block_cache_bytes: settings.block_cache_bytes,
             watermark,
             started_paused,
             last_sync: Mutex::default(),
@@ -246,6 +251,14 @@ impl Database {
         let found = self.db.get_pinned_cf(self.family(family)?, key);
         let found = found.map_err(|error| self.read_error("read a key", &error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// Empties the block cache, except for the blocks that are in use.
+    pub(crate) fn evict_blocks(&self) {
+        // RocksDB's C interface has no other way to evict, and no read that bypasses the cache.
+        let mut cache = self.block_cache.clone();
+        cache.set_capacity(0);
+        cache.set_capacity(self.block_cache_bytes);
     }
 
     /// Converts the error of a failed read, and records it if it indicates corruption.

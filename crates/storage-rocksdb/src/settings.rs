@@ -107,13 +107,12 @@ impl RocksSettings {
     }
 
     /// The options of the column families `default`, `state`, `queue` and `message`, in this order.
-    pub(crate) fn families(&self) -> [Options; 4] {
+    pub(crate) fn families(&self, cache: &Cache) -> [Options; 4] {
         let mut layout = Options::default();
         layout.set_block_based_table_factory(&table_options());
-        let cache = Cache::new_lru_cache(self.block_cache_bytes);
         let family = |buffer_bytes: usize| {
             let mut blocks = table_options();
-            blocks.set_block_cache(&cache);
+            blocks.set_block_cache(cache);
             // Otherwise index and filter blocks live outside the cache and grow with the stored
             // data.
             blocks.set_cache_index_and_filter_blocks(true);

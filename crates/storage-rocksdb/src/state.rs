@@ -61,6 +61,12 @@ impl StateStore for SharedEngine {
         scan::start(self.database()?, family_of(space), options)
     }
 
+    fn evict_cache(&self) {
+        if let Ok(database) = self.database() {
+            database.evict_blocks();
+        }
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         let database = self.writable()?;
         let _no_probe = self.reserve.exclude_probe();

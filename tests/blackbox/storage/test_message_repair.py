@@ -208,8 +208,8 @@ def test_scrub_finds_damage_in_the_state_store(tmp_path):
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
-            # The start caches the blocks at the ends of each key space, which are most blocks of a smaller table.
-            for number in range(1000):
+            # The start caches most blocks of a table that is this small.
+            for number in range(200):
                 channel.queue_declare(body(number, 100).hex(), durable=True)
         # A start moves the write-ahead log to table files.
         cluster.stop(1)

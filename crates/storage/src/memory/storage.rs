@@ -327,6 +327,9 @@ impl StateStore for Process {
         Ok(self.lock_disk()?.state.scan(space, from, until))
     }
 
+    // Every read already comes from the simulated disk.
+    fn evict_cache(&self) {}
+
     fn sync(&self) -> Result<(), StorageError> {
         self.lock_disk()?.sync_state()
     }

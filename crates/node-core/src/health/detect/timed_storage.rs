@@ -180,6 +180,10 @@ impl StateStore for Timed<dyn StateStore> {
         self.inner.scan_range(space, from, until)
     }
 
+    fn evict_cache(&self) {
+        self.inner.evict_cache();
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         self.monitor.time(|| self.inner.sync())
     }

@@ -73,6 +73,10 @@ impl Scrub {
             let store = self.handles.storage.state();
             // Each step has its own scan, because an open one keeps obsolete files on the disk.
             let read = move || {
+                if from.is_empty() {
+                    // A cached record would hide the damage to its stored copy.
+                    store.evict_cache();
+                }
                 let (scan, mut bytes) = (store.scan_range(space, &from, None), 0);
                 for (key, value) in scan.into_iter().flatten().map_while(Result::ok) {
                     if bytes >= STEP_BYTES {
