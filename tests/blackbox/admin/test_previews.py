@@ -112,12 +112,15 @@ def test_displaced_or_detached_policy_is_reported(node):
 
 def test_policy_that_loses_only_by_its_name_is_reported(node):
     fill(node, "tied", 1)
+    node.api().put("exchanges", "/", "tied", body={"type": "direct"})
 
     def declare(name, priority):
         return warrenctl(node, "policy", "declare", name, "--pattern", "^tied$", "--priority", str(priority), "--set", "max-length=9").stderr
 
     assert "does not get" not in declare("tie-a", 0)
-    assert "queue 'tied' in vhost '/' does not get policy 'tie-b', because 'tie-a' has the same priority" in declare("tie-b", 0)
+    warnings = declare("tie-b", 0)
+    for kind in ("queue", "exchange"):
+        assert f"{kind} 'tied' in vhost '/' does not get policy 'tie-b', because 'tie-a' has the same priority" in warnings
     assert "does not get" not in declare("tie-c", -1) + declare("tie-b", 1)
 
 

@@ -153,7 +153,15 @@ impl ProposedPolicies {
             return Vec::new();
         }
         let kind = type_name(new_arguments.unwrap_or(&queue.arguments));
-        let object = PolicyTarget::Queue(&queue.name, kind);
+        self.ties_of(PolicyTarget::Queue(&queue.name, kind))
+    }
+
+    /// Like [`Self::lost_ties`], for an exchange.
+    pub fn lost_exchange_ties(&self, name: &str) -> Vec<[&Policy; 2]> {
+        self.ties_of(PolicyTarget::Exchange(name))
+    }
+
+    fn ties_of(&self, object: PolicyTarget<'_>) -> Vec<[&Policy; 2]> {
         let kinds = [
             (&self.before.user, &self.after.user),
             (&self.before.operator, &self.after.operator),

@@ -139,8 +139,8 @@ impl Proposal {
                 move |object| (proposal.unused_policies(&object), proposal.examine(object));
             let compare_all = move || Vec::from_iter(objects.into_iter().map(examine));
             for (unused, (comparison, candidate)) in run_blocking(compare_all).await {
-                for (queue, effect) in unused {
-                    report.warn_of_unused_policy(&self.vhost, &queue, effect);
+                for (object, effect) in unused {
+                    report.warn_of_unused_policy(&self.vhost, &object, effect);
                 }
                 if let Some(comparison) = comparison {
                     may_release |= comparison.may_release;
@@ -267,29 +267,33 @@ impl Proposal {
         (objects, names.pop())
     }
 
-    /// Describes the policies that seem meant for a queue but do not apply, each with the queue's name.
-    fn unused_policies(&self, object: &Object) -> Vec<(String, String)> {
-        let Object::Queue(queue) = object else {
-            return Vec::new();
+    /// Describes the policies that seem meant for an object but do not apply, each with the object.
+    fn unused_policies(&self, object: &Object) -> Vec<(Destination, String)> {
+        let (target, skipped, ties) = match object {
+            Object::Queue(queue) => {
+                let target = Destination::Queue(queue.name.clone());
+                let update = self.updates.get(&target);
+                let arguments = update.map(|update| &update.arguments[..]);
+                let skipped = self.policies.newly_skipped(queue, arguments);
+                (target, skipped, self.policies.lost_ties(queue, arguments))
+            }
+            Object::Exchange { name, .. } => {
+                let ties = self.policies.lost_exchange_ties(name);
+                (Destination::Exchange(name.clone()), Vec::new(), ties)
+            }
         };
-        let target = Destination::Queue(queue.name.clone());
         if self.deleted.contains(&target) {
             return Vec::new();
         }
-        let arguments = self
-            .updates
-            .get(&target)
-            .map(|update| &update.arguments[..]);
-        let skipped = self.policies.newly_skipped(queue, arguments).into_iter();
-        let ties = self.policies.lost_ties(queue, arguments).into_iter();
-        let ties = ties.map(|[unused, applied]| {
+        let skipped = skipped.into_iter().map(|policy| format!("skips {policy}"));
+        let ties = ties.into_iter().map(|[unused, applied]| {
             format!(
                 "does not get policy '{}', because '{}' has the same priority and its name sorts first",
                 unused.name, applied.name
             )
         });
-        let effects = skipped.map(|policy| format!("skips {policy}")).chain(ties);
-        effects.map(|effect| (queue.name.clone(), effect)).collect()
+        let effects = skipped.chain(ties);
+        effects.map(|effect| (target.clone(), effect)).collect()
     }
 
     fn examine(&self, object: Object) -> (Option<ObjectComparison>, Option<Candidate>) {

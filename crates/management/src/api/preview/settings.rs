@@ -56,14 +56,11 @@ struct Notices(BTreeMap<(String, &'static str, String), (String, u64)>);
 
 impl SettingsReport {
     pub(super) fn add(&mut self, vhost: &str, comparison: &ObjectComparison) {
-        let (kind, name) = match &comparison.object {
-            Destination::Queue(name) => ("queue", name),
-            Destination::Exchange(name) => ("exchange", name),
-        };
+        let (kind, name) = kind_and_name(&comparison.object);
         let changes = &comparison.changes;
         if changes.iter().any(|one| one.key == ALTERNATE_EXCHANGE) {
             let names = self.new_alternates.entry(vhost.to_owned()).or_default();
-            names.insert(name.clone());
+            names.insert(name.to_owned());
         }
         for effect in overlooked_effects(changes) {
             self.warnings.add(vhost, kind, name, effect);
@@ -86,9 +83,15 @@ impl SettingsReport {
         self.warnings.add(vhost, "queue", name, effect);
     }
 
-    /// Like [`Self::warn_of_queue`], for a policy that does not apply to it.
-    pub(super) fn warn_of_unused_policy(&mut self, vhost: &str, name: &str, effect: String) {
-        self.unused_policies.add(vhost, "queue", name, effect);
+    /// Like [`Self::warn_of_queue`], for a policy that does not apply to a queue or an exchange.
+    pub(super) fn warn_of_unused_policy(
+        &mut self,
+        vhost: &str,
+        object: &Destination,
+        effect: String,
+    ) {
+        let (kind, name) = kind_and_name(object);
+        self.unused_policies.add(vhost, kind, name, effect);
     }
 
     /// Records the keys that a policy outside the scope loses.
@@ -177,6 +180,13 @@ impl Notices {
     }
 }
 
+fn kind_and_name(object: &Destination) -> (&'static str, &str) {
+    match object {
+        Destination::Queue(name) => ("queue", name),
+        Destination::Exchange(name) => ("exchange", name),
+    }
+}
+
 /// Describes the settings that go with a displaced policy, and the messages that lose their route.
 fn overlooked_effects(changes: &[SettingChange]) -> Vec<String> {
     let (mut displaced, mut effects) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
@@ -244,5 +254,26 @@ fn shortened(text: &str) -> String {
     match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_policies_do_not_displace_other_warnings() {
+        let (mut report, queue) = (
+            SettingsReport::default(),
+            Destination::Queue("q".to_owned()),
+        );
+        for number in 0..=Preview::OBJECTS_MAX {
+            report.warn_of_unused_policy("/", &queue, format!("skips policy {number}"));
+        }
+        report.warn_of_queue("/", "q", "drops messages".to_owned());
+        let mut preview = Preview::default();
+        report.finish(&mut preview);
+        assert_eq!(preview.warnings[0], "queue 'q' in vhost '/' drops messages");
+        assert_eq!(preview.warnings.len(), 1 + Preview::OBJECTS_MAX);
     }
 }
