@@ -14,17 +14,16 @@ use warren_backup::repository::{Catalog, RepositoryError, Store, check_instant};
 
 use super::chain::{LiveChain, Settings};
 use super::destination::Destination;
+use super::log::{self, ProblemLog};
 use super::maintenance::Maintenance;
 use crate::commands::Context;
 use crate::failure::Failure;
-use crate::{output, units};
+use crate::units;
 
 const INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
 const KEEP_MIN: Duration = Duration::from_secs(60);
 /// The pause after a failure doubles from this up to the interval.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-/// A lasting problem is reported again after this time.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of instants that are tried with the key. One damaged file must not stop a follower.
 const KEY_CHECKS: usize = 3;
 
@@ -92,7 +91,7 @@ fn check_key(store: &dyn Store, catalog: &Catalog) -> Result<(), RepositoryError
         match check_instant(store, instant) {
             Ok(()) => return Ok(()),
             Err(error @ (RepositoryError::Missing(_) | RepositoryError::Damaged(..))) => {
-                output::write_status(&format!("warning: {error}"));
+                log::write(&format!("warning: {error}"));
             }
             Err(error) => verdict = verdict.and(Err(error)),
         }
@@ -124,7 +123,7 @@ fn follow(settings: &Arc<Settings>, mut chain: LiveChain) -> Result<(), Failure>
         };
         let was_slowed = std::mem::replace(&mut is_slowed, chain.pause_min() > settings.interval);
         if is_slowed && !was_slowed {
-            output::write_status(&format!(
+            log::write(&format!(
                 "warning: the nodes take long to copy their indexes, so instants are {:.1} s apart",
                 chain.pause_min().as_secs_f64()
             ));
@@ -162,29 +161,5 @@ impl Background {
         let finished = self.running.take_if(|thread| thread.is_finished())?;
         let joined = finished.join();
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-}
-
-/// Reports when a problem begins, changes, lasts and ends.
-#[derive(Default)]
-struct ProblemLog {
-    last: Option<(String, Instant)>,
-}
-
-impl ProblemLog {
-    fn update(&mut self, problem: Option<String>) {
-        match (problem, &self.last) {
-            (None, None) => {}
-            (None, Some(_)) => {
-                output::write_status("storing complete instants again");
-                self.last = None;
-            }
-            (Some(text), Some((last, at))) if text == *last && at.elapsed() < REMINDER_INTERVAL => {
-            }
-            (Some(text), _) => {
-                output::write_status(&format!("warning: {text}"));
-                self.last = Some((text, Instant::now()));
-            }
-        }
     }
 }

@@ -9,9 +9,8 @@ use warren_backup::repository::{Catalog, ChainId, Store as _};
 use warren_backup::{MissingQueue, needed_holders};
 
 use super::chain::{LiveChain, Settings};
-use super::time;
+use super::{log, time};
 use crate::failure::Failure;
-use crate::output;
 
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 /// A successor takes over after this many increments, if they are slow but succeed.
@@ -52,18 +51,18 @@ impl Maintenance {
     pub(super) fn run(self) -> Option<LiveChain> {
         match self.settings.store.list().map(Catalog::new) {
             Ok(catalog) if !self.is_intact(&catalog) => {
-                output::write_status(&format!(
+                log::write(&format!(
                     "warning: the chain {} has lost a file; starting a new chain",
                     self.chain
                 ));
                 return Some(LiveChain::new(&self.settings, Some(self.chain.cluster())));
             }
             Ok(catalog) => self.expire(&catalog),
-            Err(error) => output::write_status(&format!("warning: {error}")),
+            Err(error) => log::write(&format!("warning: {error}")),
         }
         let successor = self.needs_successor.then(|| self.begin_successor())?;
         let warn = |failure: &Failure| {
-            output::write_status(&format!(
+            log::write(&format!(
                 "warning: failed to start a new chain, so the current one continues: {failure}"
             ));
         };
@@ -85,7 +84,7 @@ impl Maintenance {
             match needed_holders(store, catalog, &self.chain, self.cutoff_ms) {
                 Ok(needed) => *holders = needed,
                 Err(error) => {
-                    return output::write_status(&format!("warning: no chain expires: {error}"));
+                    return log::write(&format!("warning: no chain expires: {error}"));
                 }
             }
             // A holder that expires later must cause a search.
@@ -96,7 +95,7 @@ impl Maintenance {
         for files in expired.chunk_by(|a, b| a.chain == b.chain) {
             // Stopping at the first failure leaves a valid prefix of the chain.
             if let Err(error) = files.iter().try_for_each(|path| store.delete(path)) {
-                output::write_status(&format!("warning: an expired chain remains: {error}"));
+                log::write(&format!("warning: an expired chain remains: {error}"));
             }
         }
     }

@@ -10,6 +10,7 @@ mod directory;
 mod encryption;
 pub mod extract;
 pub mod follow;
+mod log;
 mod maintenance;
 mod s3;
 pub mod status;
