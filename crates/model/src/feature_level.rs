@@ -15,8 +15,9 @@
 
 use crate::Definition;
 use crate::author::AuthoredChange;
-use crate::command::{Command, DEFAULT_VHOST_LIMITS, Policy};
+use crate::command::{Command, Policy};
 use crate::delivery_rate::DeliveryRate;
+use crate::global_parameter::DEFAULT_VHOST_LIMITS;
 
 /// A version of the cluster-wide formats and protocols.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -46,8 +46,8 @@ pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
 pub use table::{
-    author, change, command, consumer_group, definition, exposure, link, mqtt_client, outcome,
-    ring, sweep, topology, update,
+    author, change, command, consumer_group, definition, exposure, global_parameter, link,
+    mqtt_client, outcome, ring, sweep, topology, update,
 };
 
 /// The characters to escape in a part of a URL or an address: all but the unreserved ones of RFC 3986.

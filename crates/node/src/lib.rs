@@ -103,7 +103,7 @@ pub use warren_node_core::cluster::directory::assignment::{
 };
 pub use warren_node_core::cluster::directory::leader_directory::LeaderDirectory;
 pub use warren_node_core::cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
-pub use warren_node_core::cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
+pub use warren_node_core::cluster::{COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use warren_node_core::config::{
     Config, FirstUser, LogControl, PagingLimits, ProcessFiles, RingConfig, Runtimes, Settings,
     Stamping, WebSocketPaths,

@@ -12,7 +12,8 @@ use crate::invariants::Breach;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::Command;
-use warren_model::command::{DEFAULT_VHOST_LIMITS, VhostLimit};
+use warren_model::command::VhostLimit;
+use warren_model::global_parameter::DEFAULT_VHOST_LIMITS;
 use warren_node::Node;
 
 const RATE: u64 = 40;

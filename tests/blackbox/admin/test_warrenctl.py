@@ -431,6 +431,13 @@ def test_global_parameters(cluster):
     assert cluster.run("clear_global_parameter", "owner", check=False).returncode == DATA
 
 
+@pytest.mark.parametrize("name, is_typo", [("default_vhost_limit", True), ("Default-Vhost-Limits", True), ("default_vhost_limits", False), ("cluster_tags", False)])
+def test_misspelled_global_parameter_is_reported(cluster, name, is_typo):
+    warnings = cluster.run("set_global_parameter", name, "[]").stderr
+    cluster.run("clear_global_parameter", name)
+    assert ("has no effect; did you mean" in warnings) == is_typo
+
+
 def test_definitions_by_rabbitmqctls_names(cluster, tmp_path):
     file = tmp_path / "d.json"
     cluster.run("parameter", "set", "exported", "5")

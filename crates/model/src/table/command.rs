@@ -289,9 +289,6 @@ pub enum VhostLimit {
     MaxPublishByteRate,
 }
 
-/// The global parameter that gives new virtual hosts their limits.
-pub const DEFAULT_VHOST_LIMITS: &str = "default_vhost_limits";
-
 impl VhostLimit {
     /// All kinds.
     pub const ALL: [Self; 5] = [

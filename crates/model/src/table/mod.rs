@@ -6,6 +6,7 @@ pub mod command;
 pub mod consumer_group;
 pub mod definition;
 pub mod exposure;
+pub mod global_parameter;
 pub mod link;
 pub mod mqtt_client;
 pub mod outcome;

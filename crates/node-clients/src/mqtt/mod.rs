@@ -17,6 +17,7 @@ use std::time::Duration;
 use takeover::Takeover;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
+use warren_model::global_parameter::{MQTT_CERTIFICATE_VHOSTS, MQTT_PORT_VHOSTS};
 use warren_mqtt_session::{Conditions, Config, Connection, Ownership, reason};
 use warren_node_core::auth::login::counts::LoginProtocol;
 use warren_node_core::cluster::Cluster;
@@ -26,10 +27,6 @@ use warren_node_core::stats::meter;
 use warren_node_core::stats::protocol::{Carrier, ClientProtocol};
 use warren_routing::ClientState;
 use warren_session_host::{DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _};
-
-/// The global parameters that map certificates' subjects and listeners' ports to virtual hosts.
-const CERTIFICATE_VHOSTS: &str = "mqtt_default_vhosts";
-const PORT_VHOSTS: &str = "mqtt_port_to_vhost_mapping";
 
 /// Serves one accepted connection until it ends.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
@@ -65,10 +62,10 @@ fn config(cluster: &Cluster, origin: &ConnectionOrigin) -> Config {
         settings,
         certificate_user: origin.certificate_user(),
         certificate_client_id: origin.tls.as_ref().and_then(|tls| tls.client_id.clone()),
-        certificate_vhost: subject.and_then(|subject| look_up(CERTIFICATE_VHOSTS, subject)),
+        certificate_vhost: subject.and_then(|subject| look_up(MQTT_CERTIFICATE_VHOSTS, subject)),
         port_vhost: origin
             .local
-            .and_then(|local| look_up(PORT_VHOSTS, &local.port().to_string())),
+            .and_then(|local| look_up(MQTT_PORT_VHOSTS, &local.port().to_string())),
         has_certificate: subject.is_some(),
     }
 }

@@ -40,6 +40,7 @@ use std::sync::{Arc, OnceLock};
 use stopping_peers::StoppingPeers;
 use warren_amqp091_session::ServerIdentity;
 use warren_consensus::{BodyCache, Metadata};
+use warren_model::global_parameter::CLUSTER_NAME;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_transport::{PeerConnectionInfo, Timing, TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
@@ -48,8 +49,6 @@ use wire::{NodeMessage, encode_to_node};
 pub const LINK_VERSION: u32 = 2;
 /// The RabbitMQ version whose behaviour clients can rely on.
 pub const COMPATIBLE_VERSION: &str = "4.3.0";
-/// Name of the global parameter that holds the cluster name.
-pub const CLUSTER_NAME: &str = "cluster_name";
 /// The name of a cluster that was never given one.
 pub const DEFAULT_CLUSTER_NAME: &str = "warren";
 

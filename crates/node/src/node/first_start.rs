@@ -80,7 +80,7 @@ pub(super) fn first_vhost_commands(
     let event_vhost = event_vhost.unwrap_or(vhost);
     let names = [vhost, event_vhost];
     let mut commands = Vec::from_iter(default_limits.map(|value| Command::PutGlobalParameter {
-        name: warren_model::command::DEFAULT_VHOST_LIMITS.to_owned(),
+        name: warren_model::global_parameter::DEFAULT_VHOST_LIMITS.to_owned(),
         value: value.to_owned(),
     }));
     let put = |name: &str| Command::PutVhost { name: name.into() };

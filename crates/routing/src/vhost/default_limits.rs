@@ -13,7 +13,8 @@ use crate::table::Table;
 use crate::vhost::limits::Limits;
 use serde_json::{Map, Value};
 use std::sync::{Arc, OnceLock};
-use warren_model::command::{DEFAULT_VHOST_LIMITS, VhostLimit};
+use warren_model::command::VhostLimit;
+use warren_model::global_parameter::DEFAULT_VHOST_LIMITS;
 use warren_model::{FeatureLevel, Refusal};
 
 const ENTRIES_MAX: usize = 100;

@@ -13,6 +13,7 @@ use crate::replay_rules;
 use crate::route::{Publish, Route, RouteError};
 use crate::table::Table;
 use warren_model::command::ParameterKey;
+use warren_model::global_parameter::EVENT_EXCHANGE_VHOST;
 use warren_model::{Command, Refusal};
 
 /// The topic exchange that carries the events of the whole cluster.
@@ -47,13 +48,10 @@ pub fn tracing_key(vhost: &str) -> ParameterKey {
 }
 
 impl Table {
-    /// The global parameter that names a further virtual host with the event exchange.
-    pub const EVENT_VHOST_PARAMETER: &str = "event_exchange_vhost";
-
     /// Returns the command that gives `vhost` the event exchange.
     pub fn event_vhost_command(vhost: &str) -> Command {
         Command::PutGlobalParameter {
-            name: Self::EVENT_VHOST_PARAMETER.to_owned(),
+            name: EVENT_EXCHANGE_VHOST.to_owned(),
             value: serde_json::Value::from(vhost).to_string(),
         }
     }
@@ -61,7 +59,7 @@ impl Table {
     /// Returns the virtual host other than `/` that has the event exchange whenever it exists.
     pub fn event_vhost(&self) -> Option<String> {
         let name: String =
-            serde_json::from_str(self.global_parameter(Self::EVENT_VHOST_PARAMETER)?).ok()?;
+            serde_json::from_str(self.global_parameter(EVENT_EXCHANGE_VHOST)?).ok()?;
         (replay_rules::knows_event_vhost(self.level()) && name != EVENT_VHOST).then_some(name)
     }
 

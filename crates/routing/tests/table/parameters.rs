@@ -54,7 +54,7 @@ fn parameters_are_keyed_by_vhost_component_and_name() {
 fn event_exchange_follows_its_parameter_from_its_feature_level() {
     let (mut world, vhost) = (TableFixture::new(), "a \"quoted\" name");
     let level = 9;
-    let name = Table::EVENT_VHOST_PARAMETER.to_owned();
+    let name = warren_model::global_parameter::EVENT_EXCHANGE_VHOST.to_owned();
     for (command, has_exchange) in [
         (Command::RaiseLevel { level: level - 1 }, false),
         (Command::PutVhost { name: vhost.into() }, false),

@@ -19,7 +19,8 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use warren_model::Command;
-use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, NodeResponses, add_stats};
+use warren_model::global_parameter::CLUSTER_NAME;
+use warren_node::{MessageStats, NodeInfo, NodeResponses, add_stats};
 use warren_routing::{NodeRecord, Table};
 
 /// Returns the cluster overview, restricted to the objects that the user may see. Message totals

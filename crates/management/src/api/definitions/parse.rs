@@ -140,7 +140,7 @@ pub(super) fn parse_definitions(
     for (name, value) in parser.parse_list("global_parameters", globals::parse_global_parameter) {
         let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str())
             // A refused import could not bring back the bindings that a change of this one deletes.
-            || name == warren_routing::Table::EVENT_VHOST_PARAMETER
+            || name == warren_model::global_parameter::EVENT_EXCHANGE_VHOST
             || name.starts_with(IMPORT_MARKER_PREFIX);
         let global = Definition::GlobalParameter { name, value };
         if is_cluster_identity {

@@ -37,7 +37,7 @@ pub(super) async fn validate_import(
 
 /// Returns the command that sets the default limits. It must follow the existing virtual hosts.
 fn default_limits(table: &Table) -> Option<Command> {
-    let name = warren_model::command::DEFAULT_VHOST_LIMITS.to_owned();
+    let name = warren_model::global_parameter::DEFAULT_VHOST_LIMITS.to_owned();
     let value = table.global_parameter(&name)?.to_owned();
     Some(Command::PutGlobalParameter { name, value })
 }

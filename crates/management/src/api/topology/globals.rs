@@ -1,6 +1,6 @@
 //! Handlers for global parameters, which are named JSON values. Policymakers may change those
-//! that Warren only stores. The cluster name, the place of the event exchange, the virtual hosts of MQTT
-//! clients and the records of imported files affect all virtual hosts, so only administrators may change them.
+//! that Warren only stores. The others, including the records of imported files, affect all virtual hosts,
+//! so only administrators may change them.
 
 use crate::api::definitions::parse::IMPORT_MARKER_PREFIX;
 use crate::api::topology::parameters::check_value_depth;
@@ -15,11 +15,9 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_model::Command;
-use warren_model::command::DEFAULT_VHOST_LIMITS;
-use warren_node::{CLUSTER_NAME, Node};
-use warren_routing::{DefaultLimits, Table};
-
-const MQTT_VHOST_PARAMETERS: [&str; 2] = ["mqtt_port_to_vhost_mapping", "mqtt_default_vhosts"];
+use warren_model::global_parameter::{DEFAULT_VHOST_LIMITS, EVENT_EXCHANGE_VHOST, WITH_EFFECT};
+use warren_node::Node;
+use warren_routing::DefaultLimits;
 
 pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
     // The stored text was serialized from JSON, so it parses.
@@ -69,15 +67,7 @@ fn parameter_exists(node: &Node, name: &str) -> bool {
 }
 
 fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {
-    match [
-        CLUSTER_NAME,
-        Table::EVENT_VHOST_PARAMETER,
-        DEFAULT_VHOST_LIMITS,
-    ]
-    .contains(&name)
-        || MQTT_VHOST_PARAMETERS.contains(&name)
-        || name.starts_with(IMPORT_MARKER_PREFIX)
-    {
+    match WITH_EFFECT.contains(&name) || name.starts_with(IMPORT_MARKER_PREFIX) {
         true => access.require_administrator(),
         false => Ok(()),
     }
@@ -92,7 +82,7 @@ pub(crate) async fn put(
     authorize_change(&access, &name)?;
     check_name("parameter name", &name)?;
     check_value_depth(&body)?;
-    if name == Table::EVENT_VHOST_PARAMETER {
+    if name == EVENT_EXCHANGE_VHOST {
         check_name("vhost", body.required_str("value")?)?;
     }
     let existed = parameter_exists(&node, &name);

@@ -3,6 +3,7 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use warren_model::global_parameter::WITH_EFFECT;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 
 use super::policy;
@@ -12,6 +13,10 @@ use crate::commands::links::backlog::Links;
 use crate::commands::links::shovel::check_vhosts_are_named;
 use crate::commands::preview::AllowLoss;
 use crate::failure::Failure;
+use crate::output;
+
+/// More edits would also match `cluster_tags`, which RabbitMQ defines.
+const TYPO_EDITS_MAX: usize = 2;
 
 /// Subcommands of `warrenctl parameter`.
 #[derive(Debug, Subcommand)]
@@ -199,6 +204,10 @@ pub fn set(
     if let ParameterScope::Component(component, vhost) = scope {
         policy::check_parameter(context, [component, vhost, name], Some(value), allow_loss)?;
         Links::OfParameter(component, name).check_stop(context, vhost, allow_loss)?;
+    } else if let Some(meant) = misspelled_global(name) {
+        output::write_status(&format!(
+            "warning: the global parameter '{name}' has no effect; did you mean '{meant}'?"
+        ));
     }
     let done = format!("{} set", scope.describe(name));
     let body = json!({"value": value});
@@ -207,6 +216,14 @@ pub fn set(
         policy::warn_about_losses(context, &scope.path(name), Some(&body))?;
     }
     context.send_change(Method::Put, &scope.path(name), Some(&body), &done)
+}
+
+/// Returns the global parameter with an effect that `name` seems to be a typo of.
+fn misspelled_global(name: &str) -> Option<&'static str> {
+    let typed = name.to_ascii_lowercase().replace('-', "_");
+    WITH_EFFECT.into_iter().find(|known| {
+        *known != name && strsim::damerau_levenshtein(&typed, known) <= TYPO_EDITS_MAX
+    })
 }
 
 /// Removes a parameter without prompting.
