@@ -23,6 +23,8 @@ pub(crate) struct Garbage {
     /// The most that an earlier process may have deleted from the queue space.
     inherited_queue_bytes: u64,
     pub(crate) written_bytes: u64,
+    /// Whether the write-ahead log is due to be replaced, however small it is.
+    pub(crate) is_flush_requested: bool,
 }
 
 impl Garbage {

@@ -198,7 +198,8 @@ impl Work {
             compacts_queues: garbage.justifies_queue_compaction(table_bytes, is_short),
             compacts_messages: !garbage.deleted.is_empty(),
         };
-        (work.compacts() || garbage.written_bytes >= FLUSH_BYTES).then_some(work)
+        let flushes = garbage.is_flush_requested || garbage.written_bytes >= FLUSH_BYTES;
+        (work.compacts() || flushes).then_some(work)
     }
 
     fn compacts(self) -> bool {
@@ -240,6 +241,7 @@ fn reclaim(
     let mut garbage = engine.garbage.lock();
     let deleted = std::mem::take(&mut garbage.deleted);
     garbage.written_bytes = 0;
+    garbage.is_flush_requested = false;
     if compacts_queues {
         garbage.queue_bytes = 0;
     }

@@ -61,7 +61,9 @@ impl StateStore for SharedEngine {
         scan::start(self.database()?, family_of(space), options)
     }
 
-    fn evict_cache(&self) {
+    fn prepare_scrub(&self) {
+        // Only a start reads the write-ahead log, and a quiet node could keep one for months.
+        self.garbage.lock().is_flush_requested = true;
         if let Ok(database) = self.database() {
             database.evict_blocks();
         }

@@ -79,8 +79,9 @@ pub trait StateStore: ChunkStore {
         until: Option<&[u8]>,
     ) -> Result<Scan, StorageError>;
 
-    /// Evicts the cached records, so that the next read of each one verifies its stored copy.
-    fn evict_cache(&self);
+    /// Evicts the cached records, so that the next read of each one verifies its stored copy. Stored
+    /// copies that reads never use are replaced in the background. Never blocks on the disk.
+    fn prepare_scrub(&self);
 
     /// Blocks until all earlier writes are durable.
     fn sync(&self) -> Result<(), StorageError>;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -29,9 +29,7 @@ impl Crashed {
     fn new() -> Crashed {
         let live = tempfile::tempdir().unwrap();
         let storage = open(live.path()).unwrap();
-        let names = fs::read_dir(live.path()).unwrap();
-        let mut names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let wal_name = names.find(|name| name.ends_with(".log")).unwrap();
+        let wal_name = wal_name(live.path());
         let wal_bytes = || fs::read(live.path().join(&wal_name)).unwrap().len();
         let put = |key: u8| {
             let write = Write::Put(Bytes::from(vec![key]), Bytes::from(vec![key; 1000]));
@@ -68,6 +66,12 @@ fn open(dir: &Path) -> Result<RocksStorage, StorageError> {
         ..RocksSettings::default()
     };
     RocksStorage::open(dir, &settings)
+}
+
+fn wal_name(dir: &Path) -> String {
+    let names = fs::read_dir(dir).unwrap();
+    let mut names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    names.find(|name| name.ends_with(".log")).unwrap()
 }
 
 fn copy_files(dir: &Path) -> TempDir {
@@ -110,6 +114,30 @@ fn flipped_bit_in_synced_record_is_corruption() {
     for at in offsets.into_iter().chain([crashed.synced_end - 1]) {
         assert_corrupt(&crashed.with_damage(|wal| wal[at] ^= 0x10));
     }
+}
+
+#[test]
+fn scrub_replaces_a_damaged_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = RocksSettings {
+        reclaim_interval: Duration::from_millis(50),
+        ..RocksSettings::default()
+    };
+    let storage = RocksStorage::open(dir.path(), &settings).unwrap();
+    let write = Write::Put(Bytes::from("key"), Bytes::from("value"));
+    storage.state().write(Space::Queue, vec![write]).unwrap();
+    storage.state().sync().unwrap();
+    let wal = dir.path().join(wal_name(dir.path()));
+    fs::write(&wal, "damaged").unwrap();
+
+    storage.state().prepare_scrub();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while wal.exists() {
+        assert!(Instant::now() < deadline, "the damaged log remains");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    drop(storage);
+    assert_eq!(count_keys(&dir), Ok(1));
 }
 
 #[test]

@@ -328,7 +328,7 @@ impl StateStore for Process {
     }
 
     // Every read already comes from the simulated disk.
-    fn evict_cache(&self) {}
+    fn prepare_scrub(&self) {}
 
     fn sync(&self) -> Result<(), StorageError> {
         self.lock_disk()?.sync_state()

@@ -180,8 +180,8 @@ impl StateStore for Timed<dyn StateStore> {
         self.inner.scan_range(space, from, until)
     }
 
-    fn evict_cache(&self) {
-        self.inner.evict_cache();
+    fn prepare_scrub(&self) {
+        self.inner.prepare_scrub();
     }
 
     fn sync(&self) -> Result<(), StorageError> {

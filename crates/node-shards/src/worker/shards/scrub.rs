@@ -44,6 +44,7 @@ struct Scrub {
 impl Scrub {
     async fn run_pass(&self) -> Option<()> {
         self.verify_logs().await?;
+        self.handles.storage.state().prepare_scrub();
         for space in Space::ALL {
             self.verify_state(space).await?;
         }
@@ -73,10 +74,6 @@ impl Scrub {
             let store = self.handles.storage.state();
             // Each step has its own scan, because an open one keeps obsolete files on the disk.
             let read = move || {
-                if from.is_empty() {
-                    // A cached record would hide the damage to its stored copy.
-                    store.evict_cache();
-                }
                 let (scan, mut bytes) = (store.scan_range(space, &from, None), 0);
                 for (key, value) in scan.into_iter().flatten().map_while(Result::ok) {
                     if bytes >= STEP_BYTES {
