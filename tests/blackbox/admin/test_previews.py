@@ -114,13 +114,14 @@ def test_policy_that_loses_only_by_its_name_is_reported(node):
     fill(node, "tied", 1)
     node.api().put("exchanges", "/", "tied", body={"type": "direct"})
 
-    def declare(name, priority):
-        return warrenctl(node, "policy", "declare", name, "--pattern", "^tied$", "--priority", str(priority), "--set", "max-length=9").stderr
+    def declare(name, priority, setting="max-length=9"):
+        return warrenctl(node, "policy", "declare", name, "--pattern", "^tied$", "--priority", str(priority), "--set", setting).stderr
 
     assert "does not get" not in declare("tie-a", 0)
+    effect = "'tied' in vhost '/' does not get policy 'tie-b', because 'tie-a' has the same priority"
+    assert f"exchange {effect}" in declare("tie-b", 0, "alternate-exchange=amq.fanout")
     warnings = declare("tie-b", 0)
-    for kind in ("queue", "exchange"):
-        assert f"{kind} 'tied' in vhost '/' does not get policy 'tie-b', because 'tie-a' has the same priority" in warnings
+    assert f"queue {effect}" in warnings and "exchange" not in warnings
     assert "does not get" not in declare("tie-c", -1) + declare("tie-b", 1)
 
 

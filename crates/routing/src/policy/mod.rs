@@ -159,6 +159,12 @@ pub(crate) fn federates(policy: &Policy) -> bool {
         .any(|(name, _)| name.as_bytes().starts_with(b"federation-upstream"))
 }
 
+/// Returns whether a policy sets anything for an exchange.
+fn has_exchange_key(policy: &Policy) -> bool {
+    let definition = FieldTable::parse(&policy.definition).unwrap_or_default();
+    definition.get(ALTERNATE).is_some() || federates(policy)
+}
+
 impl CompiledPolicy {
     pub(crate) fn new(policy: Policy) -> Result<Self, Refusal> {
         Self::for_level(policy, FeatureLevel::NEWEST)

@@ -8,7 +8,9 @@ use super::queue_settings::settings_of;
 use super::restored_copy::is_restored_copy;
 use super::session_queues::{add_implicit_settings, remove_default_delivery_limit};
 use super::skipped::{self, SkippedPolicy};
-use super::{CompiledPolicy, Policies, PolicyTarget, delivery_rate, select_policy};
+use super::{
+    CompiledPolicy, Policies, PolicyTarget, delivery_rate, has_exchange_key, select_policy,
+};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::Policy;
@@ -162,6 +164,8 @@ impl ProposedPolicies {
     }
 
     fn ties_of(&self, object: PolicyTarget<'_>) -> Vec<[&Policy; 2]> {
+        // A policy matches exchanges by default, even if it is meant for queues.
+        let is_exchange = matches!(object, PolicyTarget::Exchange(_));
         let kinds = [
             (&self.before.user, &self.after.user),
             (&self.before.operator, &self.after.operator),
@@ -174,6 +178,7 @@ impl ProposedPolicies {
                     && policy.name != applied.name
                     && (before.get(&policy.name)).is_none_or(|old| old.policy != *policy)
                     && new.applies(object)
+                    && (!is_exchange || has_exchange_key(policy))
             })?;
             Some([&loser.policy, applied])
         });
