@@ -241,6 +241,7 @@ def test_one_increment_covers_an_outage_of_the_destination(tmp_path, node):
         (tmp_path / "unmounted").rename(repository.directory)
         repository.await_instant()
         follower.await_output("storing complete instants again")
-        assert re.search(r"^\d{4}-\S+Z warning: no instant was stored", follower.log.read_text(), re.MULTILINE)
+        for event in ("started a chain", "warning: no instant was stored"):
+            assert re.search(rf"^\d+-\S+Z {event}", follower.log.read_text(), re.MULTILINE)
     assert len(repository.chains()) == 1
     assert repository.extract(tmp_path / "backup", "--vhost", "/", "--queue", "outage")["messages"] == 3

@@ -284,7 +284,8 @@ fn announce(first: &InstantSummary, format: Format) {
     // The backup must outlive the reader of its output.
     let _ = output::print(format, &fields, || {
         format!(
-            "started a chain: {} in {}, {}\n",
+            "{} started a chain: {} in {}, {}\n",
+            time::format(time::now_ms()),
             count(first.messages as usize, "message"),
             count(first.queues as usize, "queue"),
             output::format_size(first.live_bytes)
