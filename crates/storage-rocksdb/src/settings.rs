@@ -109,10 +109,9 @@ impl RocksSettings {
     /// The options of the column families `default`, `state`, `queue` and `message`, in this order.
     pub(crate) fn families(&self, cache: &Cache) -> [Options; 4] {
         let mut layout = Options::default();
-        layout.set_block_based_table_factory(&table_options());
+        layout.set_block_based_table_factory(&table_options(cache));
         let family = |buffer_bytes: usize| {
-            let mut blocks = table_options();
-            blocks.set_block_cache(cache);
+            let mut blocks = table_options(cache);
             // Otherwise index and filter blocks live outside the cache and grow with the stored
             // data.
             blocks.set_cache_index_and_filter_blocks(true);
@@ -158,8 +157,9 @@ impl RocksSettings {
     }
 }
 
-fn table_options() -> BlockBasedOptions {
+fn table_options(cache: &Cache) -> BlockBasedOptions {
     let mut options = BlockBasedOptions::default();
+    options.set_block_cache(cache);
     options.set_format_version(TABLE_FORMAT);
     options
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use warren_storage::{DiskSpace, Scan, Space, StateStore, StorageError, Write, key};
 
-use crate::database::{Database, family_of};
+use crate::database::{Database, Family, family_of};
 use crate::engine::SharedEngine;
 use crate::garbage::deleted_queue_bytes;
 use crate::scan;
@@ -62,11 +62,16 @@ impl StateStore for SharedEngine {
     }
 
     fn prepare_scrub(&self) {
-        // Only a start reads the write-ahead log, and a quiet node could keep one for months.
-        self.garbage.lock().is_flush_requested = true;
         if let Ok(database) = self.database() {
             database.evict_blocks();
+            // The database records the corruption that a scan finds.
+            let layout = scan::start(database, Family::Layout, ReadOptions::default());
+            layout.into_iter().flatten().for_each(drop);
         }
+    }
+
+    fn request_flush(&self) {
+        self.garbage.lock().is_flush_requested = true;
     }
 
     fn sync(&self) -> Result<(), StorageError> {

@@ -79,9 +79,12 @@ pub trait StateStore: ChunkStore {
         until: Option<&[u8]>,
     ) -> Result<Scan, StorageError>;
 
-    /// Evicts the cached records, so that the next read of each one verifies its stored copy. Stored
-    /// copies that reads never use are replaced in the background. Never blocks on the disk.
+    /// Evicts the cached records, so that the next read of each one verifies its stored copy. Also
+    /// verifies the engine's own records, which belong to no space.
     fn prepare_scrub(&self);
+
+    /// Has the write-ahead log replaced in the background. Never blocks on the disk.
+    fn request_flush(&self);
 
     /// Blocks until all earlier writes are durable.
     fn sync(&self) -> Result<(), StorageError>;

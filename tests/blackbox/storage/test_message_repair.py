@@ -217,3 +217,31 @@ def test_scrub_finds_damage_in_the_state_store(tmp_path):
         table = max(data_dir(cluster, 1).glob("*.sst"), key=lambda path: path.stat().st_size)
         flip(table, table.stat().st_size // 2)
         eventually(lambda: "data-corrupt" in findings(cluster, 1), 30, "the damage is reported")
+
+
+@pytest.mark.timed
+def test_scrub_finds_damage_before_its_flush_starts_a_compaction(tmp_path):
+    # At this rate the scan needs 5 s for its first MiB, and a requested flush follows within 4 s.
+    settings = {"limits.scrub_interval_s": 10, "limits.scrub_bytes_per_second": 200_000}
+    with cluster_on_small_disks(tmp_path / "cluster", 1, 8 * DISK_BYTES, settings) as cluster:
+        folder = data_dir(cluster, 1)
+
+        def bind(numbers):
+            with Connection(cluster.amqp(1), timeout=60) as connection:
+                channel = connection.channel()
+                channel.queue_declare("bound", durable=True)
+                for number in numbers:
+                    channel.queue_bind("bound", "amq.direct", f"{number:03}", arguments={"x": os.urandom(15_000).hex()})
+
+        # Each start writes a table file, and RocksDB compacts when there are four.
+        for first in (0, 35, 70):
+            bind(range(first, first + 35))
+            cluster.stop(1)
+            cluster.start(1)
+        bind([105])
+        [log] = folder.glob("0*.log")
+        table = max(path for path in folder.glob("*.sst") if path.stat().st_size > 500_000)
+        flip(table, table.stat().st_size * 9 // 10)
+        eventually(lambda: not log.exists() and metric(cluster, 1, "scrub_passes_total"), 120, "a pass replaces the write-ahead log")
+        assert "data-corrupt" in findings(cluster, 1)
+        assert "Compaction error" not in (folder / "LOG").read_text()

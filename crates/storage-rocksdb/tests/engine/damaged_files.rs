@@ -194,6 +194,21 @@ fn empty_read_at_end_of_truncated_chunk_is_corruption() {
 }
 
 #[test]
+fn scrub_finds_damage_to_the_cached_layout_version() {
+    let dir = tempfile::tempdir().unwrap();
+    // The second start moves the layout version to the only table file, and reads it from there.
+    drop(open(dir.path()).unwrap());
+    let storage = open(dir.path()).unwrap();
+    let table = dir.path().join(files(dir.path(), ".sst").first().unwrap());
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[5] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    assert_eq!(storage.corruption(), None);
+    storage.state().prepare_scrub();
+    assert!(storage.corruption().is_some());
+}
+
+#[test]
 fn damage_found_by_compaction_stops_writes_only_until_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let put = |storage: &RocksStorage, run: u8| {

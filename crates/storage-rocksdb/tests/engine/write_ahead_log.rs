@@ -117,7 +117,7 @@ fn flipped_bit_in_synced_record_is_corruption() {
 }
 
 #[test]
-fn scrub_replaces_a_damaged_log() {
+fn requested_flush_replaces_a_damaged_log() {
     let dir = tempfile::tempdir().unwrap();
     let settings = RocksSettings {
         reclaim_interval: Duration::from_millis(50),
@@ -130,7 +130,7 @@ fn scrub_replaces_a_damaged_log() {
     let wal = dir.path().join(wal_name(dir.path()));
     fs::write(&wal, "damaged").unwrap();
 
-    storage.state().prepare_scrub();
+    storage.state().request_flush();
     let deadline = Instant::now() + Duration::from_secs(60);
     while wal.exists() {
         assert!(Instant::now() < deadline, "the damaged log remains");

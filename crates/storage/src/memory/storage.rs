@@ -330,6 +330,8 @@ impl StateStore for Process {
     // Every read already comes from the simulated disk.
     fn prepare_scrub(&self) {}
 
+    fn request_flush(&self) {}
+
     fn sync(&self) -> Result<(), StorageError> {
         self.lock_disk()?.sync_state()
     }

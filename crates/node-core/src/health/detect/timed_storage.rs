@@ -184,6 +184,10 @@ impl StateStore for Timed<dyn StateStore> {
         self.inner.prepare_scrub();
     }
 
+    fn request_flush(&self) {
+        self.inner.request_flush();
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         self.monitor.time(|| self.inner.sync())
     }

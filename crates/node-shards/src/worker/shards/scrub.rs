@@ -44,10 +44,13 @@ struct Scrub {
 impl Scrub {
     async fn run_pass(&self) -> Option<()> {
         self.verify_logs().await?;
-        self.handles.storage.state().prepare_scrub();
         for space in Space::ALL {
             self.verify_state(space).await?;
         }
+        // Only a start reads the write-ahead log, and a quiet node could keep one for months. This
+        // follows the scans, because a flush can start a compaction, which stops all writes if it
+        // is the first to find damage.
+        self.handles.storage.state().request_flush();
         self.verify_chunks().await?;
         self.handles.counters.repairs.count_scrub_pass();
         (!self.handles.cluster.local.is_stopping()).then_some(())
@@ -74,6 +77,9 @@ impl Scrub {
             let store = self.handles.storage.state();
             // Each step has its own scan, because an open one keeps obsolete files on the disk.
             let read = move || {
+                if from.is_empty() {
+                    store.prepare_scrub();
+                }
                 let (scan, mut bytes) = (store.scan_range(space, &from, None), 0);
                 for (key, value) in scan.into_iter().flatten().map_while(Result::ok) {
                     if bytes >= STEP_BYTES {
