@@ -389,6 +389,9 @@ impl Client {
 
     /// Closes the connection gracefully.
     pub async fn close(mut self) -> ClientResult<()> {
+        // The node may requeue long before it answers, because the answer waits for every leader.
+        let now = self.oracle.now();
+        self.oracle.state().holds.ended(self.publisher, now);
         if let Some(links) = &mut self.links {
             links.close();
             return self.complete("close").await;
