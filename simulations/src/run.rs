@@ -476,8 +476,9 @@ impl<'a> Run<'a> {
             let verdict = space.check(&node_name(number), used);
             self.oracle.report_if_failed(Space::NAME, verdict);
             let links = node.admin().links();
+            let ledger = &node.alarms().memory;
             let memory = Memory {
-                queued_bytes: node.alarms().memory.message_bytes(),
+                queued_bytes: Memory::queued_bytes(ledger),
                 link_bytes: links.iter().map(|link| link.queued_bytes as u64).sum(),
                 kept_bytes,
             };

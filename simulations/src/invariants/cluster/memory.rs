@@ -61,6 +61,12 @@ impl Memory {
             })
     }
 
+    /// Returns the bytes that [`Self::check`] bounds. The copies that a node keeps for a follower's next
+    /// instant outlast the drain by design, and [`Self::check_released`] awaits their end.
+    pub(crate) fn queued_bytes(ledger: &Ledger) -> u64 {
+        ledger.message_bytes() - ledger.used(Pool::Backups)
+    }
+
     /// Checks the usage against its bound.
     pub(crate) fn check(&self, node: &str) -> Result<(), String> {
         if self.queued_bytes <= BASE_BYTES + self.kept_bytes * 3 && self.link_bytes <= BASE_BYTES {
@@ -92,6 +98,16 @@ mod tests {
             ];
             assert_eq!(verdicts.map(|verdict| verdict.is_ok()), expected);
         }
+    }
+
+    #[test]
+    fn kept_backup_copy_is_not_queued_but_must_be_released() {
+        let ledger = Ledger::new(1 << 30, warren_memory::Amount::Fraction(0.6), 1 << 20);
+        let (mut copy, mut queue) = (ledger.charge(Pool::Backups), ledger.charge(Pool::Queues));
+        copy.set(1 << 20);
+        queue.set(1 << 16);
+        assert_eq!(Memory::queued_bytes(&ledger), 1 << 16);
+        assert!(Memory::check_released(&ledger).is_err());
     }
 
     #[test]
