@@ -132,16 +132,7 @@ impl Round {
         node: usize,
         confirmed: &BTreeSet<MessageId>,
     ) -> Verdict<()> {
-        let names = [OLD, NEW].map(|suffix| self.queue(suffix));
-        let existing = run_on(&ctx.cluster, node, move |node| {
-            let mut names = names.to_vec();
-            async move {
-                node.metadata().barrier(TIMEOUT).await.ok()?;
-                names.retain(|name| node.metadata().table().read().queue("/", name).is_some());
-                Some(names)
-            }
-        });
-        let existing = existing.await?;
+        let mut existing = self.existing_queues(&ctx.cluster, node).await?;
         let mut client = ctx.connect_to(node).await.ok()?;
         let mut contents = [BTreeSet::new(), BTreeSet::new()];
         let mut verdict = Ok(());
@@ -169,8 +160,23 @@ impl Round {
                 "confirmed message {lost} is in none of the queues {existing:?}"
             ));
             client.next_event(Duration::from_secs(1)).await.ok()?;
+            // An apply whose result is unknown may have reached the publisher's node before this one.
+            existing = self.existing_queues(&ctx.cluster, node).await?;
         }
         Some(verdict)
+    }
+
+    async fn existing_queues(&self, cluster: &Cluster, node: usize) -> Option<Vec<String>> {
+        let names = [OLD, NEW].map(|suffix| self.queue(suffix));
+        run_on(cluster, node, move |node| {
+            let mut names = names.to_vec();
+            async move {
+                node.metadata().barrier(TIMEOUT).await.ok()?;
+                names.retain(|name| node.metadata().table().read().queue("/", name).is_some());
+                Some(names)
+            }
+        })
+        .await
     }
 
     async fn apply_on(
