@@ -335,7 +335,6 @@ impl Placer {
     /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
-        let stance = self.placement.health.stance();
         for (shard, _) in self
             .placement
             .cluster
@@ -354,6 +353,8 @@ impl Placer {
             if status.leading.is_none() {
                 continue;
             }
+            // A transfer can take seconds, during which a fault may begin or end.
+            let stance = self.placement.health.stance();
             if let Some(fault) = stance.shard_transfer(TransferReason::Evacuation)
                 && self.evacuate(shard, fault).await
             {

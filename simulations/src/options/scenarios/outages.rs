@@ -49,6 +49,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: broken_link,
     },
     Scenario {
+        name: "mended-link",
+        description: "a link works again while its nodes still hand over their shards, on slow disks",
+        reaches: &[Subject::Case(Case::LinkHandover)],
+        seconds: 16,
+        script: mended_link,
+    },
+    Scenario {
         name: "lagging-node",
         description: "a large metadata entry reaches one node slowly",
         reaches: &[Subject::Case(Case::Lagging)],
@@ -185,6 +192,17 @@ fn broken_link(options: &mut Options) {
     for fault in &mut options.faults {
         // With an operator, `other` counts from the member after `node`.
         (fault.node, fault.other) = (1, 0);
+    }
+}
+
+/// Slow disks make each handover long, so most shards are left when the link returns.
+fn mended_link(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 24);
+    publish_and_consume(options, 1, 1);
+    add_fault_of(options, FaultKind::SlowDisks, 0, 5..15);
+    add_fault_of(options, FaultKind::Cut, 1, 4..8);
+    for fault in &mut options.faults {
+        (fault.other, fault.parameter) = (2, 30);
     }
 }
 
