@@ -104,7 +104,9 @@ impl Recoveries {
         let placement = self.placement.clone();
         let metadata = placement.cluster.metadata();
         let recoveries: Vec<_> = metadata.table().read().recoveries().collect();
-        for (shard, recovery) in recoveries {
+        for (shard, _) in recoveries {
+            // An earlier step can take seconds, in which a later recovery may choose this replica.
+            let recovery = metadata.table().read().recovery(shard);
             if let Err(error) = self.step(shard, recovery).await {
                 tracing::error!(shard = shard.0, %error, "failed to continue the recovery of a shard; will retry");
                 self.paused_until = Some(Instant::now() + FAILURE_BACKOFF);
