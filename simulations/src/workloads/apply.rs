@@ -137,8 +137,14 @@ impl Round {
         let mut contents = [BTreeSet::new(), BTreeSet::new()];
         let mut verdict = Ok(());
         // A get that is retried around a leader change can hide a message for a moment.
-        for _ in 0..3 {
-            for (queue, ids) in existing.iter().zip(&mut contents) {
+        for round in 0..3 {
+            if round > 0 {
+                client.next_event(Duration::from_secs(1)).await.ok()?;
+                // An apply whose result is unknown may have reached the publisher's node before this one.
+                existing = self.existing_queues(&ctx.cluster, node).await?;
+            }
+            for queue in &existing {
+                let ids = &mut contents[usize::from(*queue == self.queue(NEW))];
                 while let Some(got) = client.get(queue, false).await.ok()? {
                     ids.extend(MessageId::from_body(&got.message.body));
                 }
@@ -159,9 +165,6 @@ impl Round {
             verdict = Err(format!(
                 "confirmed message {lost} is in none of the queues {existing:?}"
             ));
-            client.next_event(Duration::from_secs(1)).await.ok()?;
-            // An apply whose result is unknown may have reached the publisher's node before this one.
-            existing = self.existing_queues(&ctx.cluster, node).await?;
         }
         Some(verdict)
     }
