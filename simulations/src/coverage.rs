@@ -110,6 +110,8 @@ pub enum Case {
     UnreadableMessage,
     /// A publish waited for seconds on the path to a slow leader.
     SlowLeader,
+    /// A confirm waited for seconds on the path to a slow node.
+    SlowConfirm,
     /// The deletion of an expired queue waited for a slow entry of the metadata log.
     SlowExpiry,
     /// A source refused a pin, because it held too many copies of the shard.
@@ -128,7 +130,7 @@ pub enum Case {
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 47] = [
+    const ALL: [(Self, &'static str, &'static str); 48] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -229,6 +231,7 @@ impl Case {
             "keeps an unreadable message",
         ),
         (Self::SlowLeader, "slow-leader", "path to a slow leader"),
+        (Self::SlowConfirm, "slow-confirm", "path to a slow node"),
         (Self::SlowExpiry, "slow-expiry", "waits for a slow entry"),
         (
             Self::CrowdedSource,

@@ -19,7 +19,7 @@ mod site_rollback;
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
-use crate::faults::{FaultDriver, path_delay};
+use crate::faults::{FaultDriver, PathDelay};
 use crate::invariants::{
     Availability, Balance, CommittedEntries, Digests, Exclusives, Fact, Growth, Leaders, Levels,
     Memory, Overload, Space, discards, mqtt,
@@ -590,8 +590,8 @@ impl<'a> Run<'a> {
     fn observe_slow_paths(&self) {
         let (running, state) = (self.oracle.running(), &mut *self.oracle.state());
         for (_, node) in &running {
-            let delay = path_delay(node, &running, &state.conditions);
-            state.messages.observe_path_delay(delay);
+            let delay = PathDelay::of(node, &running, &state.conditions);
+            state.messages.observe_path_delay(delay.all);
         }
     }
 

@@ -53,6 +53,13 @@ fn elections_on_saturated_disks_disconnect_no_client() {
     assert!(text.contains("all invariants held"), "{text}");
 }
 
+/// Only some seeds of this scenario send a burst of deliveries to the slow node.
+#[test]
+fn confirm_may_wait_behind_deliveries_to_a_slow_node() {
+    let text = succeeds(&["run", "--scenario", "slow-leader", "--seeds", "8"]);
+    assert!(text.contains("slow-confirm"), "{text}");
+}
+
 #[test]
 fn scenario_that_misses_its_case_fails() {
     // The run ends before its first fault.

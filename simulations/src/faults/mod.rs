@@ -22,7 +22,7 @@ mod triggers;
 
 pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
-pub(crate) use lag::path_delay;
+pub(crate) use lag::PathDelay;
 pub(crate) use lost_binding::lose_binding;
 pub(crate) use plans::{
     MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_disk_alarm, plan_for,

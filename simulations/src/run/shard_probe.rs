@@ -36,7 +36,7 @@ pub(crate) async fn run(number: usize, node: Arc<Node>, oracle: Oracle) {
     };
     let start_probe = async |shard| {
         let probe = |timeout| probe(number, node.clone(), oracle.clone(), shard, timeout);
-        if has_slow_leader(&oracle, number, shard) {
+        if has_slow_leader(&oracle, number, shard) || has_slow_return(&oracle, number, shard) {
             // The probes of the other shards must not wait for this one.
             tokio::task::spawn_local(probe(SLOW_PATH_TIMEOUT));
         } else {
@@ -69,6 +69,9 @@ async fn probe(number: usize, node: Arc<Node>, oracle: Oracle, shard: ShardId, t
     if now > began + PUBLISH_INTERVAL && has_slow_leader(&oracle, number, shard) {
         oracle.record("probe", "a publish has waited on the path to a slow leader");
     }
+    if now > began + PUBLISH_INTERVAL && has_slow_return(&oracle, number, shard) {
+        oracle.record("probe", "a confirm has waited on the path to a slow node");
+    }
     oracle
         .state()
         .availability
@@ -77,13 +80,25 @@ async fn probe(number: usize, node: Arc<Node>, oracle: Oracle, shard: ShardId, t
 
 /// Returns whether the node `from` reaches the shard's leader over a slow path.
 fn has_slow_leader(oracle: &Oracle, from: usize, shard: ShardId) -> bool {
-    oracle.running().iter().any(|(host, node)| {
-        let is_slow = *host != from && oracle.state().conditions.is_slow(*host);
-        is_slow
-            && node
-                .shard_status(shard)
-                .is_some_and(|s| s.leading.is_some())
-    })
+    let mut leaders = remote_leaders(oracle, from, shard).into_iter();
+    leaders.any(|host| oracle.state().conditions.is_slow(host))
+}
+
+/// Returns whether the shard's confirms reach the node `to` over a slow path.
+fn has_slow_return(oracle: &Oracle, to: usize, shard: ShardId) -> bool {
+    let is_slow = oracle.state().conditions.is_slow(to);
+    is_slow && !remote_leaders(oracle, to, shard).is_empty()
+}
+
+/// Returns the nodes other than `from` that consider themselves the shard's leader.
+fn remote_leaders(oracle: &Oracle, from: usize, shard: ShardId) -> Vec<usize> {
+    let leads = |node: &Node| {
+        node.shard_status(shard)
+            .is_some_and(|s| s.leading.is_some())
+    };
+    let running = oracle.running().into_iter();
+    let leaders = running.filter(|(host, node)| *host != from && leads(node));
+    leaders.map(|(host, _)| host).collect()
 }
 
 fn has_disk_alarm(oracle: &Oracle) -> bool {

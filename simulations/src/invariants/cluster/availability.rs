@@ -5,9 +5,10 @@
 //! [`TIMEOUT`], such a shard must have a leader that commits, and every node that reports ready
 //! must get a publish to it confirmed. The same holds for a shard that such a node reports as
 //! running. The time starts again whenever a fault begins or ends. A publish to a leader behind a slow
-//! path may also wait for the bytes that are queued on that path.
+//! path may also wait for the bytes that are queued on that path. A confirm to the slow node may wait
+//! for the deliveries that its leader has sent there, because both use one stream.
 
-use crate::faults::{Conditions, path_delay};
+use crate::faults::{Conditions, PathDelay};
 use crate::options::node_name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub struct Availability {
     unready_at: BTreeMap<usize, Duration>,
     /// The last time at which a node got a confirm from a shard, or did not have to.
     served_at: BTreeMap<(usize, ShardId), Duration>,
-    /// The longest delay since then of the node's path to the shard's leader.
+    /// The longest delay since then of the slow path between the node and the shard's leader.
     path_delays: BTreeMap<(usize, ShardId), Duration>,
     /// The shards that each node last reported as running.
     reported_running: BTreeMap<usize, BTreeSet<ShardId>>,
@@ -93,7 +94,7 @@ impl Availability {
         );
         let hosts = running
             .iter()
-            .map(|(host, node)| (*host, path_delay(node, running, conditions)));
+            .map(|(host, node)| (*host, PathDelay::of(node, running, conditions)));
         let hosts = Vec::from_iter(hosts);
         for shard in shards {
             // A node that waits for the rollback check may not vote yet.
@@ -120,7 +121,7 @@ impl Availability {
         &mut self,
         shard: ShardId,
         replicas: &[Replica],
-        hosts: &[(usize, Duration)],
+        hosts: &[(usize, PathDelay)],
         conditions: &Conditions,
         now: Duration,
     ) -> Result<(), String> {
@@ -142,6 +143,8 @@ impl Availability {
         let leaders = replicas.iter().filter(|r| r.status.leading.is_some());
         let leader = leaders.max_by_key(|r| r.status.leading).map(|r| r.host);
         let has_slow_leader = leader.is_some_and(|host| conditions.is_slow(host));
+        let from_leader = hosts.iter().find(|(host, _)| Some(*host) == leader);
+        let from_leader = from_leader.map_or(PathDelay::default(), |(_, delay)| *delay);
         for (host, to_slow_node) in hosts {
             let reported = self.reported_running.get(host);
             let is_reported = reported.is_some_and(|running| running.contains(&shard));
@@ -150,7 +153,9 @@ impl Availability {
             if conditions.may_stall || !(can_work || (is_reported && !has_slow_replica)) {
                 (*served_at, *delay) = (now, Duration::ZERO);
             } else if has_slow_leader {
-                *delay = (*delay).max(*to_slow_node);
+                *delay = (*delay).max(to_slow_node.all);
+            } else if conditions.is_slow(*host) {
+                *delay = (*delay).max(from_leader.deliveries);
             }
             let since = (*served_at).max(self.unready_at.get(host).copied().unwrap_or_default());
             if now > deadline(since) + *delay {
@@ -257,7 +262,8 @@ mod tests {
         let replicas = Vec::from_iter((0..running).map(replica));
         let mut availability = Availability::default();
         availability.record_running(0, [SHARD].into());
-        let hosts = [(0, TIMEOUT * 2)];
+        let (all, deliveries) = (TIMEOUT * 2, TIMEOUT * 2);
+        let hosts = [(0, PathDelay { all, deliveries })];
         [fault.at, fault.duration].into_iter().try_for_each(|now| {
             availability.check_shard(SHARD, &replicas, &hosts, &conditions, now)
         })
@@ -279,28 +285,66 @@ mod tests {
         assert_eq!(may_stall, [false, true, true]);
     }
 
-    #[test]
-    fn slow_leader_may_confirm_only_as_late_as_the_queued_bytes_explain() {
+    fn lag_of(node: usize) -> Conditions {
         let fault = Fault {
             at: Duration::ZERO,
             duration: TIMEOUT * 2,
             kind: FaultKind::Lag,
-            node: 0,
-            other: 0,
+            node,
+            other: node,
             parameter: 0,
         };
-        let conditions = Conditions::of(&[fault], 3, fault.at);
+        Conditions::of(&[fault], 3, fault.at)
+    }
+
+    /// Returns whether host 1 may go without a confirm for twice the timeout, while `slow` lags and
+    /// the path from `from` to it has this delay.
+    fn is_excused(slow: usize, from: usize, all: Duration, deliveries: Duration) -> bool {
+        let conditions = lag_of(slow);
         let replicas = Vec::from_iter((0..3).map(replica));
-        let is_excused = [TIMEOUT / 2, TIMEOUT].map(|delay| {
-            let (mut availability, hosts) = (Availability::default(), [(1, delay)]);
-            availability.record_running(1, [SHARD].into());
-            let check = |now| availability.check_shard(SHARD, &replicas, &hosts, &conditions, now);
-            [fault.at, fault.duration]
-                .into_iter()
-                .try_for_each(check)
-                .is_ok()
-        });
-        assert_eq!(is_excused, [false, true]);
+        let mut hosts = [0, 1, 2].map(|host| (host, PathDelay::default()));
+        hosts[from].1 = PathDelay { all, deliveries };
+        let mut availability = Availability::default();
+        [Duration::ZERO, TIMEOUT * 2].into_iter().all(|now| {
+            availability.record_confirm(0, SHARD, now);
+            availability.record_confirm(2, SHARD, now);
+            let verdict = availability.check_shard(SHARD, &replicas, &hosts, &conditions, now);
+            verdict.is_ok()
+        })
+    }
+
+    #[test]
+    fn slow_leader_may_confirm_only_as_late_as_the_queued_bytes_explain() {
+        assert!(is_excused(0, 1, TIMEOUT, Duration::ZERO));
+        assert!(!is_excused(0, 1, TIMEOUT / 2, TIMEOUT));
+    }
+
+    #[test]
+    fn slow_node_may_get_a_confirm_only_as_late_as_the_leaders_deliveries_explain() {
+        assert!(is_excused(1, 0, TIMEOUT, TIMEOUT));
+        assert!(!is_excused(1, 0, TIMEOUT * 2, TIMEOUT / 2), "replication");
+        assert!(!is_excused(1, 2, TIMEOUT, TIMEOUT), "another node's path");
+        assert!(!is_excused(2, 0, TIMEOUT, TIMEOUT), "another node is slow");
+    }
+
+    #[test]
+    fn confirm_ends_the_allowance_for_a_slow_path() {
+        let (conditions, replicas) = (lag_of(1), Vec::from_iter((0..3).map(replica)));
+        let mut availability = Availability::default();
+        let mut check = |now, deliveries, confirmed: &[usize]| {
+            for host in confirmed {
+                availability.record_confirm(*host, SHARD, now);
+            }
+            let all = deliveries;
+            let hosts = [
+                (0, PathDelay { all, deliveries }),
+                (1, PathDelay::default()),
+            ];
+            availability.check_shard(SHARD, &replicas, &hosts, &conditions, now)
+        };
+        assert_eq!(check(Duration::ZERO, TIMEOUT * 2, &[]), Ok(()));
+        assert_eq!(check(TIMEOUT / 2, Duration::ZERO, &[0, 1]), Ok(()));
+        assert!(check(TIMEOUT * 2, Duration::ZERO, &[0]).is_err());
     }
 
     #[test]
