@@ -48,8 +48,8 @@ impl Scrub {
             self.verify_state(space).await?;
         }
         // Only a start reads the write-ahead log, and a quiet node could keep one for months. This
-        // follows the scans, because a flush can start a compaction, which stops all writes if it
-        // is the first to find damage.
+        // flush follows the scans, because any flush can start a compaction, which stops all writes
+        // if it is the first to find damage.
         self.handles.storage.state().request_flush();
         self.verify_chunks().await?;
         self.handles.counters.repairs.count_scrub_pass();
@@ -77,6 +77,7 @@ impl Scrub {
             let store = self.handles.storage.state();
             // Each step has its own scan, because an open one keeps obsolete files on the disk.
             let read = move || {
+                // Each scan must read the disk, and not blocks that were cached since the last one.
                 if from.is_empty() {
                     store.prepare_scrub();
                 }
