@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use warren_api_types::definitions::ImportReport;
 use warren_api_types::migration::MigrationPreview;
+use warren_model::global_parameter::CLUSTER_NAME;
 
 use super::copies::{COMPONENT, Copies, name_of};
 use super::links::is_own;
@@ -177,7 +178,7 @@ fn select(
                 "users" => row["name"] == login,
                 "permissions" | "topic_permissions" => row["user"] == login,
                 // Federation tells clusters apart by their names.
-                "global_parameters" => row["name"] == "cluster_name",
+                "global_parameters" => row["name"] == CLUSTER_NAME,
                 "policies" | "parameters" => {
                     is_own(text(row, "name")) || row["component"] == COMPONENT
                 }
