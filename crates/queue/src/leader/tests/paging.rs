@@ -107,6 +107,16 @@ fn fanout_is_written_once_and_leaves_memory() {
 }
 
 #[test]
+fn statistics_read_no_paged_message_back() {
+    let mut rig = with_many_queues(1);
+    fan_out(&mut rig, [(0, vec![0])]);
+    page_all(&mut rig);
+    assert!(rig.pages.bytes() > 0);
+    assert_eq!(rig.stats().0.ready, 1);
+    assert_eq!(rig.leader.memory().reclaimable, 0);
+}
+
+#[test]
 fn overlapping_fanouts_are_written_once() {
     let queues_of =
         |number: u64| Vec::from_iter((0..30).filter(|n| (n + number * 7) % 11 < 2 + number % 5));

@@ -4,6 +4,7 @@
 use crate::protocol::MessageSet;
 use crate::queue::ready::ReadyMessages;
 use crate::queue::records::lookup::SizeAccuracy;
+use crate::queue::records::memory::CacheLimit;
 use crate::queue::{MessageInfo, Queue, QueueChange, QueueEnv};
 use crate::stats::{DeduplicationStats, QueueGauges};
 use crate::types::cause::ChangeCause;
@@ -42,7 +43,8 @@ impl HeadLookup {
         position: u64,
         context: &mut impl QueueEnv,
     ) -> Option<MessageInfo> {
-        let info = match self.may_read {
+        // A report on many queues must not fill the memory with their heads while it is scarce.
+        let info = match self.may_read && queue.cache_limit != CacheLimit::MIN {
             true => queue.lookup(position, context).ok(),
             false => queue.lookup_in_memory(position),
         };

@@ -43,6 +43,8 @@ impl Queue {
     /// Replaces the records in memory, or in an earlier file, by those of `written`. Messages that were
     /// removed during the write are garbage in it.
     pub(crate) fn add_pages(&mut self, written: FilePart) {
+        // Statistics would otherwise read the head of every paged queue back, while memory is scarce.
+        self.cache_oldest();
         let pages = self.pages.get_or_insert_default();
         for block in written.blocks {
             let positions = block.positions();

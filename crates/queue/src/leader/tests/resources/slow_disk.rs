@@ -137,7 +137,13 @@ fn stored_message_age_is_estimated_until_read() {
     rig.publish([plain(2)]);
     rig.move_to_store();
     rig.get().unwrap();
-    rig.advance(2000);
+    rig.leader.set_cache_limit(crate::CacheLimit::MIN);
+    for age_ms in [6000, 7000] {
+        rig.advance(1000);
+        let message = "nothing is read while memory is scarce";
+        assert_eq!(rig.stats().1.oldest_age_ms, age_ms, "{message}");
+    }
+    rig.leader.set_cache_limit(crate::CacheLimit::MAX);
     assert_eq!(rig.stats().1.oldest_age_ms, 7000);
     rig.advance(2000);
     assert_eq!(rig.stats().1.oldest_age_ms, 4000);
