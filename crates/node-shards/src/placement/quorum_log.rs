@@ -142,7 +142,7 @@ async fn log_change(placement: &PlacementView, before: &Outage, now: &Outage, la
                 nodes_down,
                 shards,
                 queues,
-                "shards lost quorum: their queues are unavailable; start the nodes that are down, or repair the network to them"
+                "shards lost quorum: their queues are unavailable; start the nodes that are down, or run `warrenctl doctor` for the cause"
             );
         }
     } else if now.nodes_down.is_empty() {
