@@ -138,6 +138,12 @@ impl Conditions {
         !self.failed.contains(&node) && self.slow.is_some_and(reaches)
     }
 
+    /// Returns whether a group of `voters` has a connected majority among its `running` ones.
+    pub(crate) fn has_majority(&self, running: &[usize], voters: usize) -> bool {
+        let reached = |a: &usize| running.iter().filter(|b| self.connects(*a, **b)).count();
+        running.iter().any(|a| reached(a) * 2 > voters)
+    }
+
     /// Returns a time since which a node has been cut off from all peers, if it is now.
     pub(crate) fn isolated_since(&self, node: usize) -> Option<Duration> {
         self.isolated.contains(&node).then_some(self.since)
@@ -150,5 +156,37 @@ impl Conditions {
 
     fn is_cut(&self, a: usize, b: usize) -> bool {
         self.cut == Some((a, b)) || self.cut == Some((b, a))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_excludes_slow_and_failed_voters() {
+        let fault = |kind, node, other| Fault {
+            at: Duration::ZERO,
+            duration: Duration::MAX,
+            kind,
+            node,
+            other,
+            parameter: 0,
+        };
+        let (lag, hung) = (
+            fault(FaultKind::Lag, 1, 1),
+            fault(FaultKind::HungDisk, 2, 2),
+        );
+        for (second, voters, has_majority) in [
+            (hung, &[0, 1, 2][..], false),
+            (hung, &[0, 1, 3], true),
+            (hung, &[0, 1, 2, 3, 4], true),
+            (fault(FaultKind::Cut, 1, 2), &[0, 1, 2], true),
+            (fault(FaultKind::Cut, 0, 2), &[0, 1, 2], false),
+        ] {
+            let conditions = Conditions::of(&[lag, second], 5, Duration::ZERO);
+            let found = conditions.has_majority(voters, voters.len());
+            assert_eq!(found, has_majority, "{second:?}, {voters:?}");
+        }
     }
 }

@@ -60,6 +60,14 @@ pub(crate) async fn run(number: usize, node: Arc<Node>, oracle: Oracle) {
 async fn probe(number: usize, node: Arc<Node>, oracle: Oracle, shard: ShardId, timeout: Duration) {
     let (had_alarm, began) = (has_disk_alarm(&oracle), oracle.now());
     if !publish(&node, shard, timeout).await {
+        // A new shard gets its queue only once the metadata group commits.
+        if !has_queue(&node, shard) && lacks_metadata_majority(&node, &oracle) {
+            let now = oracle.now();
+            oracle
+                .state()
+                .availability
+                .record_confirm(number, shard, now);
+        }
         return;
     }
     if had_alarm && has_disk_alarm(&oracle) {
@@ -106,10 +114,28 @@ fn has_disk_alarm(oracle: &Oracle) -> bool {
     running.iter().any(|(_, node)| node.alarms().low().disk)
 }
 
+fn lacks_metadata_majority(node: &Node, oracle: &Oracle) -> bool {
+    node.metadata().settled_voters().is_some_and(|voters| {
+        let running = oracle.running().into_iter();
+        let running = running.filter(|(_, node)| voters.contains(&node.id()));
+        let hosts = Vec::from_iter(running.map(|(host, _)| host));
+        !oracle.state().conditions.has_majority(&hosts, voters.len())
+    })
+}
+
+fn queue_name(shard: ShardId) -> String {
+    format!("availability.{}", shard.0)
+}
+
+fn has_queue(node: &Node, shard: ShardId) -> bool {
+    let table = node.metadata().table().read();
+    table.queue("/", &queue_name(shard)).is_some()
+}
+
 /// Returns whether a message for the shard's probe queue was confirmed.
 async fn publish(node: &Node, shard: ShardId, timeout: Duration) -> bool {
-    let name = format!("availability.{}", shard.0);
-    if node.metadata().table().read().queue("/", &name).is_none() {
+    let name = queue_name(shard);
+    if !has_queue(node, shard) {
         let mut arguments = OwnedTable::new();
         arguments.put("x-max-length", 1);
         // If this fails, the publish is unroutable and the next round tries again.

@@ -60,7 +60,7 @@ impl Availability {
         self.unready_at.insert(node, now);
     }
 
-    /// Records that a publish through a node was confirmed.
+    /// Records that a publish through a node was confirmed, or did not have to be.
     pub(crate) fn record_confirm(&mut self, node: usize, shard: ShardId, now: Duration) {
         self.served_at.insert((node, shard), now);
         self.path_delays.remove(&(node, shard));
