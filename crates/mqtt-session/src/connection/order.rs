@@ -34,16 +34,18 @@ impl SeenPublishes {
     /// Returns whether the store has routed a publish again, which its new leader does.
     ///
     /// A leader routes in order, so a later message in the queue with an earlier position in the store
-    /// repeats another. The exception is a store that was recovered, whose publishes are newer than all.
+    /// repeats another. One exception is a store that was recovered, whose publishes are newer than all. The
+    /// other is a resend, which the queue drops if it has had the message.
     fn is_repeat(&self, delivery: Unsettled, order: OrderStamp) -> bool {
-        queue_position(delivery.position) > self.queue_position
+        !order.is_resend
+            && queue_position(delivery.position) > self.queue_position
             && order.number <= self.store_position
             && order.published_ms <= self.latest_ms
     }
 
     pub(super) fn record(&mut self, delivery: Unsettled, order: OrderStamp) {
         let position = queue_position(delivery.position);
-        if position > self.queue_position && !self.is_repeat(delivery, order) {
+        if position > self.queue_position && !order.is_resend && !self.is_repeat(delivery, order) {
             (self.queue_position, self.store_position) = (position, order.number);
             self.latest_ms = self.latest_ms.max(order.published_ms);
         }
@@ -96,6 +98,9 @@ impl Connection {
 mod tests {
     use super::*;
 
+    /// The time that marks a delivery as a resend.
+    const RESENT: u64 = 1;
+
     /// Returns which deliveries are repeats. Each has its positions in the queue and the store, and a time.
     fn repeats<const N: usize>(deliveries: [(u64, u64, u64); N]) -> [bool; N] {
         let mut seen = SeenPublishes::default();
@@ -108,6 +113,7 @@ mod tests {
             let order = OrderStamp {
                 number,
                 published_ms,
+                is_resend: published_ms == RESENT,
             };
             let is_repeat = seen.is_repeat(delivery, order);
             seen.record(delivery, order);
@@ -125,6 +131,12 @@ mod tests {
     fn redelivered_or_delayed_message_is_no_repeat() {
         let deliveries = [(2, 6, 10), (1, 4, 10), (2, 6, 10), (3, 6, 10)];
         assert_eq!(repeats(deliveries), [false, false, false, true]);
+    }
+
+    #[test]
+    fn resend_is_no_repeat_and_hides_none() {
+        let deliveries = [(1, 6, 10), (2, 4, RESENT), (3, 6, 10)];
+        assert_eq!(repeats(deliveries), [false, false, true]);
     }
 
     #[test]

@@ -115,6 +115,7 @@ impl Subscriber {
             order: number.map(|number| OrderStamp {
                 number,
                 published_ms: 0,
+                is_resend: false,
             }),
         };
         assert!(peer.connection.deliver(&delivery, &mut peer.host));

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use warren_model::metadata::OrderStamp;
 use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
 use warren_model::spans::MessageStep;
@@ -56,6 +57,8 @@ pub struct DeadLetter {
     pub reason: DeathReason,
     /// The record, with its annotations and its count of failed deliveries.
     pub record: Bytes,
+    /// The stamp with which a store's copy is routed.
+    pub order: Option<OrderStamp>,
 }
 
 /// The result of publishing a dead letter.
@@ -198,8 +201,13 @@ impl DeadLetterState {
     /// Returns the lowest unfinished position, if the messages are sent in the order of their positions.
     pub(super) fn first_unfinished(&self) -> Option<u64> {
         let in_flight = self.in_flight.keys().next().copied();
+        in_flight.or_else(|| self.first_waiting())
+    }
+
+    /// Like [`Self::first_unsent`], but includes the messages that are not logged yet.
+    pub(super) fn first_waiting(&self) -> Option<u64> {
         let unlogged = || self.unlogged.front().map(|(position, ..)| *position);
-        in_flight.or_else(|| self.first_unsent()).or_else(unlogged)
+        self.first_unsent().or_else(unlogged)
     }
 
     fn all_unsent(&self) -> impl Iterator<Item = u64> {
@@ -449,13 +457,12 @@ impl Queue {
             dead.in_flight_bytes += u64::from(cost);
             dead.sample_window();
             self.evict_record(position);
-            if is_store {
-                self.record_sent_copy(position, &record);
-            }
+            let order = is_store.then(|| self.hand_over_copy(position, &record, context.now_ms()));
             context.dead_letter(DeadLetter {
                 position,
                 reason,
                 record,
+                order: order.flatten(),
             });
             if mutant!(DeadLetterSettledEarly) {
                 self.complete_dead_letter(position, DeadLetterOutcome::Confirmed, context.now_ms());

@@ -162,6 +162,11 @@ impl KeyIndex {
         (holder.expires_ms > now_ms).then_some(holder.position)
     }
 
+    /// Returns when the key of the message at `position` expires, if it has a key with a TTL.
+    pub(crate) fn expiry_at(&self, position: u64) -> Option<u64> {
+        self.expiries.get(position)
+    }
+
     /// Returns the update that frees the key of the message at `position`, if it has one. The update
     /// only lets the key expire, so every release that supports keys applies it alike.
     pub(crate) fn release_of(&self, position: u64) -> Option<KeyUpdate> {

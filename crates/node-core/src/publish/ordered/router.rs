@@ -218,16 +218,12 @@ impl<O: RouterOwner> RouterTask<O> {
         let (true, Ok(message)) = (exists, Message::read(&copy.record, 0)) else {
             return Some(0);
         };
-        let order = OrderStamp::of(&copy.record).map(|stamp| OrderStamp {
-            number: copy.position,
-            ..stamp
-        });
         let tag = PublishTag {
             series: 0,
             sequence: copy.position,
         };
         let stored = OutgoingMessage::from(message);
-        match publisher.route_ordered(&self.vhost, &stored, order, Some(tag)) {
+        match publisher.route_ordered(&self.vhost, &stored, copy.order, Some(tag)) {
             Ok(outcomes) => Some(outcomes),
             // If the exchange was deleted meanwhile, so were the subscriptions.
             Err(error) => (error != RouteError::Replaying).then_some(0),

@@ -12,8 +12,18 @@ use warren_model::mqtt::Qos;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
 
-/// Sends a retained publish, and returns its refused items. At QoS 2, its size is its publish id.
-fn retain(rig: &mut Rig, ticket: u64, (topic, size): (&str, usize), qos: Qos) -> Vec<u32> {
+/// Sends a retained publish, and returns its refused items.
+fn retain(rig: &mut Rig, ticket: u64, value: (&str, usize), qos: Qos) -> Vec<u32> {
+    send(rig, Some(ticket), value, qos).unwrap()
+}
+
+/// Sends a value, and its copy if it has a ticket. At QoS 2, its size is its publish id.
+fn send(
+    rig: &mut Rig,
+    ticket: Option<u64>,
+    (topic, size): (&str, usize),
+    qos: Qos,
+) -> Option<Vec<u32>> {
     let (mut native, mut properties, mut headers) = (Vec::new(), Vec::new(), TableBuilder::new());
     let part = MqttPart {
         qos,
@@ -35,18 +45,22 @@ fn retain(rig: &mut Rig, ticket: u64, (topic, size): (&str, usize), qos: Qos) ->
         persistent: false,
         native: Native::from_bytes(&native),
     };
-    let (mut record, published_ms) = (message.to_record(), 0);
-    let stamp = OrderStamp {
-        number: ticket,
-        published_ms,
-    };
-    stamp.write(RecordMetadata::default(), &mut record, 0);
+    let mut record = message.to_record();
+    if let Some(number) = ticket {
+        let stamp = OrderStamp {
+            number,
+            published_ms: 0,
+            is_resend: false,
+        };
+        stamp.write(RecordMetadata::default(), &mut record, 0);
+    }
     let item = PublishItem {
         queue: QUEUE,
         offset: 0,
         len: record.len() as u32,
     };
-    rig.batch(vec![item; 2], record.into(), Vec::new()).unwrap()
+    let items = vec![item; 1 + usize::from(ticket.is_some())];
+    rig.batch(items, record.into(), Vec::new())
 }
 
 /// Takes the copies that the leader has handed over, as successes.
@@ -149,17 +163,57 @@ fn refused_value_is_routed_only_at_qos_0() {
 }
 
 #[test]
-fn resend_at_qos_2_replaces_no_later_value_unless_a_queue_lacks_it() {
+fn resend_at_qos_2_replaces_no_later_value_and_is_routed_only_if_a_queue_lacks_it() {
+    for failure in [None, Some(RoutingFailure::Refused(QUEUE))] {
+        let mut rig = store(2, 1 << 20);
+        retain(&mut rig, 1, ("a", 1), Qos::ExactlyOnce);
+        retain(&mut rig, 2, ("a", 2), Qos::ExactlyOnce);
+        let mut routed = copies(&mut rig);
+        routed[0].failure = failure;
+        complete(&mut rig, &routed);
+        rig.fail_over();
+        assert_eq!(retain(&mut rig, 3, ("a", 1), Qos::ExactlyOnce), [0; 0]);
+        assert_eq!(retain(&mut rig, 4, ("a", 2), Qos::ExactlyOnce), [0; 0]);
+        assert_eq!(retain(&mut rig, 5, ("b", 3), Qos::ExactlyOnce), [0; 0]);
+        let expected: &[u64] = if failure.is_some() { &[3, 5] } else { &[5] };
+        assert_eq!(tickets(&copies(&mut rig)), expected);
+        assert_eq!(read(&mut rig, "a"), [("a".to_owned(), 2)]);
+    }
+}
+
+#[test]
+fn resend_of_an_unfinished_publish_is_routed_with_the_first_stamp() {
     let mut rig = store(2, 1 << 20);
     retain(&mut rig, 1, ("a", 1), Qos::ExactlyOnce);
+    let first = OrderStamp {
+        number: copies(&mut rig)[0].position,
+        published_ms: rig.now.wall_ms - 1,
+        is_resend: true,
+    };
+    retain(&mut rig, 2, ("a", 1), Qos::ExactlyOnce);
+    rig.advance(1);
+    let letters = rig.out.dead_letters.iter().flat_map(|batch| &batch.letters);
+    let stamps = Vec::from_iter(letters.map(|copy| copy.order));
+    assert_eq!(stamps, [Some(first)]);
+}
+
+#[test]
+fn resend_of_an_uncommitted_publish_is_routed() {
+    let mut rig = store(2, 1 << 20);
+    rig.is_stalled = true;
+    for ticket in [1, 2] {
+        send(&mut rig, Some(ticket), ("a", 1), Qos::ExactlyOnce);
+    }
+    rig.is_stalled = false;
+    rig.act(|_, _| ());
+    assert_eq!(tickets(&copies(&mut rig)), [1, 2]);
+}
+
+#[test]
+fn resent_deletion_removes_no_later_value_during_an_alarm() {
+    let mut rig = store(2, 1 << 20);
+    retain(&mut rig, 1, ("a", 0), Qos::ExactlyOnce);
     retain(&mut rig, 2, ("a", 2), Qos::ExactlyOnce);
-    assert_eq!(retain(&mut rig, 3, ("a", 1), Qos::ExactlyOnce), [0; 0]);
-    let mut routed = copies(&mut rig);
-    assert_eq!(tickets(&routed), [1, 2]);
-    assert_eq!(read(&mut rig, "#"), [("a".to_owned(), 2)]);
-    routed[0].failure = Some(RoutingFailure::Refused(QUEUE));
-    complete(&mut rig, &routed);
-    retain(&mut rig, 4, ("a", 1), Qos::ExactlyOnce);
-    assert_eq!(retain(&mut rig, 5, ("b", 3), Qos::ExactlyOnce), [0; 0]);
-    assert_eq!(tickets(&copies(&mut rig)), [4, 5]);
+    send(&mut rig, None, ("a", 0), Qos::ExactlyOnce);
+    assert_eq!(read(&mut rig, "a"), [("a".to_owned(), 2)]);
 }

@@ -120,6 +120,8 @@ impl Queue {
         };
         match OrderStamp::of(record) {
             Some(stamp) => self.admit_ordered((record, &message), stamp.number, limits, now_ms),
+            // During an alarm, a deletion is also written ahead of its ordered publish.
+            None if self.first_copy_of(record, now_ms).is_some() => Admission::Duplicate,
             None => self.admit_value((record, &message), limits, now_ms),
         }
     }

@@ -9,6 +9,8 @@
 //! - A value that is stored is also routed, even if its publisher's node fails.
 //! - A value that is refused is not routed, unless it has QoS 0.
 //! - Copies are handed over in the order of their positions.
+//! - A resend at QoS 2 never replaces a value, because the sessions that have the message drop it. It is
+//!   routed again, with the stamp of its first attempt, unless that attempt has reached all its queues.
 //! - A failure is logged before its copy is removed, so no later leader takes it for a success. It is a key
 //!   with a TTL, whose bytes are `ticket (8) queue (8)`, big-endian. The highest bit of `queue` is set if
 //!   that was unreachable.
@@ -70,6 +72,11 @@ fn failure_key(ticket: u64, queue: u64) -> [u8; 16] {
     (u128::from(ticket) << 64 | u128::from(queue)).to_be_bytes()
 }
 
+/// Returns the key which notes that a queue lacks the first copy of a publish at QoS 2.
+fn partial_key(copy: u64) -> MessageKey {
+    MessageKey::new(b'p', &copy.to_be_bytes())
+}
+
 impl Queue {
     /// Admits either item of an ordered publish.
     pub(super) fn admit_ordered(
@@ -83,23 +90,27 @@ impl Queue {
         let publish_key = (part.retain && part.qos == Qos::ExactlyOnce)
             .then(|| publish_key_of(record))
             .flatten();
+        let first_copy = publish_key.and_then(|key| self.holder_of(key, now_ms));
         let last_value = self.store_mut().ordered.last_value.take();
         let value = last_value.filter(|(of, _)| *of == ticket);
         if part.retain && value.is_none() {
-            // The sessions' queues would drop a resend, so it must not replace a later value either.
-            let is_resend = publish_key.is_some_and(|key| self.holder_of(key, now_ms).is_some());
-            let admission = match is_resend {
-                true => Admission::Duplicate,
-                false => self.admit_value((record, message), limits, now_ms),
+            let admission = match first_copy {
+                Some(_) => Admission::Duplicate,
+                None => self.admit_value((record, message), limits, now_ms),
             };
             self.store_mut().ordered.last_value = Some((ticket, admission));
             return admission;
         }
-        match value {
-            Some((_, Admission::Refused)) if part.qos != Qos::AtMostOnce => Admission::Refused,
-            Some((_, Admission::Duplicate)) if publish_key.is_some() => Admission::Duplicate,
-            Some(_) | None => self.admit_copy(ticket, publish_key, now_ms),
+        match (value, first_copy) {
+            (Some((_, Admission::Refused)), _) if part.qos != Qos::AtMostOnce => Admission::Refused,
+            (_, Some(first)) if self.has_reached_all_queues(first, now_ms) => Admission::Duplicate,
+            (_, Some(_)) => self.admit_copy(ticket, None, now_ms),
+            (_, None) => self.admit_copy(ticket, publish_key, now_ms),
         }
+    }
+
+    fn has_reached_all_queues(&self, copy: u64, now_ms: u64) -> bool {
+        self.is_copy_finished(copy) && self.holder_of(partial_key(copy), now_ms).is_none()
     }
 
     fn admit_copy(&mut self, ticket: u64, key: Option<MessageKey>, now_ms: u64) -> Admission {
@@ -132,31 +143,57 @@ impl Queue {
         });
     }
 
-    /// Notes the ticket of a copy that is being handed over.
-    pub(in crate::queue) fn record_sent_copy(&mut self, position: u64, record: &[u8]) {
-        if let Some(stamp) = OrderStamp::of(record) {
-            let unfinished = &mut self.store_mut().ordered.unfinished;
-            unfinished.insert(stamp.number, position);
-        }
+    fn add_detached_note(&mut self, key: MessageKey, now_ms: u64) {
+        let index = &self.keyed.get_or_insert_default().index;
+        let position = index.next_detached_position();
+        self.add_note(key, position, now_ms);
+    }
+
+    /// Returns the position of the first copy of a retained publish at QoS 2, while its note lasts.
+    pub(super) fn first_copy_of(&self, record: &[u8], now_ms: u64) -> Option<u64> {
+        self.holder_of(publish_key_of(record)?, now_ms)
+    }
+
+    /// Returns when the copy at `position` was admitted, if it is the first of a publish at QoS 2.
+    fn first_attempt_ms(&self, position: u64) -> Option<u64> {
+        let expires_ms = self.keyed.as_ref()?.index.expiry_at(position)?;
+        expires_ms.checked_sub(NOTE_TTL_MS)
+    }
+
+    /// Notes the ticket of a copy that is being handed over, and returns the stamp for its queues.
+    pub(in crate::queue) fn hand_over_copy(
+        &mut self,
+        position: u64,
+        record: &[u8],
+        now_ms: u64,
+    ) -> Option<OrderStamp> {
+        let stamp = OrderStamp::of(record)?;
+        let unfinished = &mut self.store_mut().ordered.unfinished;
+        unfinished.insert(stamp.number, position);
+        let first = self.first_copy_of(record, now_ms);
+        let first = first.filter(|first| *first < position);
+        let first_ms = first.and_then(|first| self.first_attempt_ms(first));
+        Some(OrderStamp {
+            number: first.unwrap_or(position),
+            published_ms: first_ms.unwrap_or(stamp.published_ms),
+            is_resend: first.is_some(),
+        })
     }
 
     /// Removes a copy that has been routed, and keeps a failure for its publisher.
     pub(crate) fn complete_copy(&mut self, routed: RoutedPublish, now_ms: u64) {
         self.store_mut().ordered.unfinished.remove(&routed.ticket);
         if let Some(failure) = routed.failure {
-            // The resend of a QoS 2 publish must reach that queue.
-            self.release_key(routed.position);
+            let has_publish_key = self.first_attempt_ms(routed.position).is_some();
+            if has_publish_key {
+                self.add_detached_note(partial_key(routed.position), now_ms);
+            }
             let queue = match failure {
                 RoutingFailure::Refused(queue) => queue.0,
                 RoutingFailure::Unreachable(queue) => queue.0 | UNREACHABLE,
             };
             let key = MessageKey::from_hash(failure_key(routed.ticket, queue));
-            let position = self
-                .keyed
-                .get_or_insert_default()
-                .index
-                .next_detached_position();
-            self.add_note(key, position, now_ms);
+            self.add_detached_note(key, now_ms);
         }
         self.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
     }
@@ -198,9 +235,12 @@ impl Queue {
 
     /// Whether the copy of the value at `position` is finished. It directly follows that value.
     fn is_value_routed(&self, position: u64) -> bool {
-        let copy = position + 1;
+        self.is_copy_finished(position + 1)
+    }
+
+    fn is_copy_finished(&self, copy: u64) -> bool {
         self.dead_letters.as_ref().is_none_or(|dead| {
-            !dead.is_in_flight(copy) && dead.first_unsent().is_none_or(|unsent| unsent > copy)
+            !dead.is_in_flight(copy) && dead.first_waiting().is_none_or(|waiting| waiting > copy)
         })
     }
 
