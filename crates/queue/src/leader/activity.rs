@@ -21,7 +21,7 @@ pub(super) mod totals;
 
 use super::context::QueueContext;
 use super::{QueueLeader, SLICE_MAX, StepContext};
-use crate::queue::{HeadLookup, ServiceMode};
+use crate::queue::{CacheLimit, HeadLookup, ServiceMode};
 use crate::stats::SAMPLE_INTERVAL;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl QueueLeader {
     /// Starts to read, in the background, the first messages that the statistics of idle queues lack.
     pub fn read_missing_heads(&mut self) {
         let schedule = &mut self.schedule;
-        if schedule.wanted_heads.is_empty() {
+        if schedule.wanted_heads.is_empty() && self.cache_limit != CacheLimit::MIN {
             std::mem::swap(&mut schedule.wanted_heads, &mut schedule.unread_heads);
         }
     }
