@@ -1,6 +1,7 @@
 //! Recognizes the [ordered publishes](warren_session_host::Publishing::publish_in_order) that would take a topic
-//! back to an older value. No message is lost: the subscriber has had each of them, or it was published
-//! before the SUBACK.
+//! back to an older value. The subscriber has had each of them, or it was published before the SUBACK, or
+//! the subscriber's queue has failed it and its publisher is told so. That last report is lost only if the
+//! store's leader fails before it has logged it.
 
 use super::Connection;
 use super::in_flight::Unsettled;
@@ -35,9 +36,9 @@ impl SeenPublishes {
     ///
     /// A leader routes in order, so a later message in the queue with an earlier position in the store
     /// repeats another. One exception is a store that was recovered, whose publishes are newer than all. The
-    /// other is a resend, which the queue drops if it has had the message.
+    /// other is a message with a publish id, which the queue itself drops if it has had it.
     fn is_repeat(&self, delivery: Unsettled, order: OrderStamp) -> bool {
-        !order.is_resend
+        !order.has_publish_id
             && queue_position(delivery.position) > self.queue_position
             && order.number <= self.store_position
             && order.published_ms <= self.latest_ms
@@ -45,7 +46,10 @@ impl SeenPublishes {
 
     pub(super) fn record(&mut self, delivery: Unsettled, order: OrderStamp) {
         let position = queue_position(delivery.position);
-        if position > self.queue_position && !order.is_resend && !self.is_repeat(delivery, order) {
+        if position > self.queue_position
+            && !order.has_publish_id
+            && !self.is_repeat(delivery, order)
+        {
             (self.queue_position, self.store_position) = (position, order.number);
             self.latest_ms = self.latest_ms.max(order.published_ms);
         }
@@ -98,8 +102,8 @@ impl Connection {
 mod tests {
     use super::*;
 
-    /// The time that marks a delivery as a resend.
-    const RESENT: u64 = 1;
+    /// The time that gives a delivery a publish id.
+    const WITH_ID: u64 = 1;
 
     /// Returns which deliveries are repeats. Each has its positions in the queue and the store, and a time.
     fn repeats<const N: usize>(deliveries: [(u64, u64, u64); N]) -> [bool; N] {
@@ -113,7 +117,7 @@ mod tests {
             let order = OrderStamp {
                 number,
                 published_ms,
-                is_resend: published_ms == RESENT,
+                has_publish_id: published_ms == WITH_ID,
             };
             let is_repeat = seen.is_repeat(delivery, order);
             seen.record(delivery, order);
@@ -134,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn resend_is_no_repeat_and_hides_none() {
-        let deliveries = [(1, 6, 10), (2, 4, RESENT), (3, 6, 10)];
+    fn message_with_a_publish_id_is_no_repeat_and_hides_none() {
+        let deliveries = [(1, 6, 10), (2, 4, WITH_ID), (3, 6, 10)];
         assert_eq!(repeats(deliveries), [false, false, true]);
     }
 

@@ -115,7 +115,7 @@ impl Subscriber {
             order: number.map(|number| OrderStamp {
                 number,
                 published_ms: 0,
-                is_resend: false,
+                has_publish_id: false,
             }),
         };
         assert!(peer.connection.deliver(&delivery, &mut peer.host));

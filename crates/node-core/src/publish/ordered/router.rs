@@ -4,6 +4,8 @@
 //! - It sends them through one session, so each queue gets them in the order of the store.
 //! - If that session ends, or the leader changes, the unfinished ones are sent again. An MQTT subscriber
 //!   recognizes such a repeat by its [`OrderStamp`].
+//! - A failure is reported at once. If the publish were sent again and succeeded, that queue's subscriber
+//!   would take it for a repeat, so its publisher must still resend it.
 //! - The leader's window bounds the publishes that wait, and the session's window those that are sent. Each
 //!   store has its own task, so the slow queue of one virtual host delays no other.
 //! - Publishes to a shard without a majority fail early if they fill the session's window.
@@ -203,7 +205,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 failure: None,
             };
             match outcomes_left {
-                0 => self.finish(&sent),
+                0 => self.results.push(sent.result()),
                 _ => drop(self.sent.insert(sent.copy.position, sent)),
             }
         }
@@ -240,6 +242,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 table.queue_by_id(queue).is_some()
             };
             sent.outcomes_left -= 1;
+            let had_failed = sent.failure.is_some();
             sent.failure = match outcome {
                 ItemOutcome::Refused(queue) if exists(queue) => {
                     sent.failure.or(Some(RoutingFailure::Refused(queue)))
@@ -254,24 +257,28 @@ impl<O: RouterOwner> RouterTask<O> {
                 | ItemOutcome::Unreachable(_)
                 | ItemOutcome::ReplyDropped => sent.failure,
             };
-            if sent.outcomes_left == 0
-                && let Some(sent) = self.sent.remove(&tag.sequence)
-            {
-                self.finish(&sent);
+            if sent.outcomes_left == 0 || (sent.failure.is_some() && !had_failed) {
+                self.results.push(sent.result());
+            }
+            if sent.outcomes_left == 0 {
+                self.sent.remove(&tag.sequence);
             }
         }
     }
+}
 
-    fn finish(&mut self, sent: &Sent) {
+impl Sent {
+    fn result(&self) -> RoutedPublish {
         let has_response = |_: &_| {
-            let message = Message::read(&sent.copy.record, 0).ok();
+            let message = Message::read(&self.copy.record, 0).ok();
             let part = message.and_then(|message| MqttPart::read(message.native));
             part.is_some_and(|part| part.qos != Qos::AtMostOnce)
         };
-        self.results.push(RoutedPublish {
-            position: sent.copy.position,
-            ticket: OrderStamp::of(&sent.copy.record).map_or(0, |stamp| stamp.number),
-            failure: sent.failure.filter(has_response),
-        });
+        RoutedPublish {
+            position: self.copy.position,
+            ticket: OrderStamp::of(&self.copy.record).map_or(0, |stamp| stamp.number),
+            failure: self.failure.filter(has_response),
+            is_finished: self.outcomes_left == 0,
+        }
     }
 }

@@ -50,7 +50,7 @@ fn send(
         let stamp = OrderStamp {
             number,
             published_ms: 0,
-            is_resend: false,
+            has_publish_id: false,
         };
         stamp.write(RecordMetadata::default(), &mut record, 0);
     }
@@ -75,6 +75,7 @@ fn copies(rig: &mut Rig) -> Vec<RoutedPublish> {
         position: copy.position,
         ticket: OrderStamp::of(&copy.record).unwrap().number,
         failure: None,
+        is_finished: true,
     });
     routed.collect()
 }
@@ -133,6 +134,24 @@ fn publisher_waits_only_for_its_own_tickets_and_learns_their_failures() {
 }
 
 #[test]
+fn early_failure_outlasts_a_successful_repeat() {
+    let mut rig = store(10, 1 << 20);
+    retain(&mut rig, 1, ("a", 1), Qos::AtLeastOnce);
+    let failure = RoutingFailure::Unreachable(QUEUE);
+    let early = RoutedPublish {
+        failure: Some(failure),
+        is_finished: false,
+        ..copies(&mut rig)[0]
+    };
+    complete(&mut rig, &[early]);
+    rig.fail_over();
+    let repeats = copies(&mut rig);
+    assert_eq!(tickets(&repeats), [1]);
+    complete(&mut rig, &repeats);
+    assert_eq!(progress(&mut rig, 1..2).unwrap().failures, [(1, failure)]);
+}
+
+#[test]
 fn copy_that_waits_for_its_queue_delays_no_other() {
     let mut rig = store(10, 1 << 30);
     retain(&mut rig, 1, ("slow", 3 << 20), Qos::AtLeastOnce);
@@ -188,7 +207,7 @@ fn resend_of_an_unfinished_publish_is_routed_with_the_first_stamp() {
     let first = OrderStamp {
         number: copies(&mut rig)[0].position,
         published_ms: rig.now.wall_ms - 1,
-        is_resend: true,
+        has_publish_id: true,
     };
     retain(&mut rig, 2, ("a", 1), Qos::ExactlyOnce);
     rig.advance(1);

@@ -46,6 +46,8 @@ pub struct RoutedPublish {
     pub ticket: u64,
     /// One of the queues that do not have the message.
     pub failure: Option<RoutingFailure>,
+    /// Whether all its queues have an outcome. A failure is reported before that.
+    pub is_finished: bool,
 }
 
 #[derive(Debug, Default)]
@@ -176,13 +178,12 @@ impl Queue {
         Some(OrderStamp {
             number: first.unwrap_or(position),
             published_ms: first_ms.unwrap_or(stamp.published_ms),
-            is_resend: first.is_some(),
+            has_publish_id: publish_key_of(record).is_some(),
         })
     }
 
-    /// Removes a copy that has been routed, and keeps a failure for its publisher.
+    /// Keeps a failure for its publisher, and removes a copy that is finished.
     pub(crate) fn complete_copy(&mut self, routed: RoutedPublish, now_ms: u64) {
-        self.store_mut().ordered.unfinished.remove(&routed.ticket);
         if let Some(failure) = routed.failure {
             let has_publish_key = self.first_attempt_ms(routed.position).is_some();
             if has_publish_key {
@@ -195,7 +196,10 @@ impl Queue {
             let key = MessageKey::from_hash(failure_key(routed.ticket, queue));
             self.add_detached_note(key, now_ms);
         }
-        self.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
+        if routed.is_finished {
+            self.store_mut().ordered.unfinished.remove(&routed.ticket);
+            self.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
+        }
     }
 
     /// Whether the response to a query would report progress.
