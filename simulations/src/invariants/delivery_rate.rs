@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// How late a queue may take a token, and the resolution of its clock.
 const LATENESS: Duration = Duration::from_millis(20 + 1);
+/// How long other traffic between two nodes may hold up the last deliveries to a consumer.
+const TRANSIT_MAX: Duration = Duration::from_secs(2);
 /// The speed of the fastest simulated clock.
 const DRIFT_MAX: f64 = 1.01;
 
@@ -62,6 +64,13 @@ impl DeliveryRates {
         }
     }
 
+    /// Returns whether a consumer that is measured for `period` may stop. One that is behind waits for the
+    /// deliveries on their way, and must then have reached the rate over the longer time.
+    pub(crate) fn has_measured(&self, elapsed: Duration, period: Duration) -> bool {
+        elapsed >= period
+            && (self.check_reached(elapsed).is_ok() || elapsed >= period + TRANSIT_MAX)
+    }
+
     fn describe(&self, count: u32, elapsed: Duration) -> String {
         let (rate, burst) = (self.per_second, self.burst);
         format!("{count} deliveries in {elapsed:?}, at {rate} per second with a burst of {burst}")
@@ -80,5 +89,18 @@ mod tests {
         let verdicts = [60, 60, 61, 61].map(|s| rates.delivered(at(s), at(0)).is_ok());
         assert_eq!(verdicts, [true, true, true, false]);
         assert!(rates.check_reached(at(5)).is_ok() && rates.check_reached(at(7)).is_err());
+    }
+
+    #[test]
+    fn consumer_that_is_behind_is_measured_for_a_bounded_time_longer() {
+        let (at, mut rates) = (Duration::from_secs, DeliveryRates::new(1, 9));
+        rates.requested(at(0));
+        let has_measured =
+            |rates: &DeliveryRates| [3, 4, 6].map(|s| rates.has_measured(at(s), at(4)));
+        assert_eq!(has_measured(&rates), [false, false, true]);
+        for _ in 0..2 {
+            rates.delivered(at(4), at(0)).unwrap();
+        }
+        assert_eq!(has_measured(&rates), [false, true, true]);
     }
 }

@@ -139,7 +139,8 @@ impl Round {
             false => client.consume(&self.queue, PREFETCH).await?,
         }
         let attached = ctx.oracle.now();
-        while ctx.oracle.now() < attached + CONSUME_TIME && !ctx.oracle.is_stopping() {
+        let elapsed = || ctx.oracle.now().saturating_sub(attached);
+        while !self.model.has_measured(elapsed(), CONSUME_TIME) && !ctx.oracle.is_stopping() {
             if let Some(Event::Delivered(got)) = client.next_event(PAUSE).await? {
                 self.check_delivery(ctx);
                 client.requeue(got.tag).await?;
@@ -147,8 +148,7 @@ impl Round {
         }
         // Without a burst, a slow round trip for each permit makes the consumer miss tokens.
         if !is_shared || self.burst > 1 {
-            let elapsed = ctx.oracle.now().saturating_sub(attached);
-            self.report_if_steady(ctx, began, self.model.check_reached(elapsed));
+            self.report_if_steady(ctx, began, self.model.check_reached(elapsed()));
         }
         Ok(())
     }
