@@ -9,7 +9,7 @@
 //!
 //! From feature level 9, a fourth field holds the [`DeliveryCounts`]: `failures (4) returns (4)`.
 //! From level 11, the highest bit of `present` has no field; see [`forbid_displacement`].
-//! From level 12, a fifth field holds the [`OrderStamp`]: `number (8) time (8)`. The time's highest bit is its flag.
+//! From level 12, a fifth field holds the [`OrderStamp`]: `number (8) time (8)`. The time's highest bit marks a retry.
 //! From level 12, the second highest bit has no field either; see [`has_spans`].
 
 use crate::message::{FLAGS_AT, Message, RECORD_HEADER, extension, insert_extension};
@@ -169,14 +169,14 @@ pub struct OrderStamp {
     pub number: u64,
     /// The cluster's time of the publish. Positions begin again in a recovered store, but times do not.
     pub published_ms: u64,
-    /// Marks a routed copy that the queues of sessions deduplicate. If it is a resend, it has the
+    /// Marks a publish with a publish id that is routed again because a queue may lack it. It has the
     /// position and time of the first attempt, although later publishes may have been routed since.
-    pub has_publish_id: bool,
+    pub is_retry: bool,
 }
 
 impl OrderStamp {
     const BIT: u8 = 4;
-    const FLAG: u64 = 1 << 63;
+    const RETRY: u64 = 1 << 63;
 
     /// Reads the stamp of the record at the start of `record`. A dead letter or a moved message has left
     /// the order, and has none.
@@ -196,8 +196,8 @@ impl OrderStamp {
         let time = u64::from_le_bytes(*time.first_chunk()?);
         Some(Self {
             number: u64::from_le_bytes(*number),
-            published_ms: time & !Self::FLAG,
-            has_publish_id: time & Self::FLAG != 0,
+            published_ms: time & !Self::RETRY,
+            is_retry: time & Self::RETRY != 0,
         })
     }
 
@@ -212,7 +212,7 @@ impl OrderStamp {
     pub fn write(self, metadata: RecordMetadata, block: &mut Vec<u8>, start: usize) {
         let (mut bytes, end) = metadata.encode(DeliveryCounts::default());
         (bytes[0], bytes[1]) = (bytes[0] + 16, bytes[1] | 1 << Self::BIT);
-        let time = self.published_ms | if self.has_publish_id { Self::FLAG } else { 0 };
+        let time = self.published_ms | if self.is_retry { Self::RETRY } else { 0 };
         let (number, time) = (self.number.to_le_bytes(), time.to_le_bytes());
         insert_extension(block, start, &[&bytes[..end], &number, &time].concat());
     }
@@ -387,7 +387,7 @@ mod tests {
         let stamp = OrderStamp {
             number: 2,
             published_ms: 3,
-            has_publish_id: true,
+            is_retry: true,
         };
         let mut record = message.to_record();
         assert_eq!(OrderStamp::of(&record), None);

@@ -1,14 +1,15 @@
 //! Recognizes the [ordered publishes](warren_session_host::Publishing::publish_in_order) that would take a topic
 //! back to an older value. The subscriber has had each of them, or it was published before the SUBACK, or
-//! the subscriber's queue has failed it and its publisher is told so. That last report is lost only if the
-//! store's leader fails before it has logged it.
+//! the subscriber's queue has failed it. A publisher above QoS 0 is then told so, unless a second failure
+//! interrupts the routing before the store has logged the first.
 
 use super::Connection;
 use super::in_flight::Unsettled;
 use crate::message;
+use warren_amqp091::Properties;
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
-use warren_model::mqtt::queues::QueueKind;
+use warren_model::mqtt::queues::{PUBLISH_ID_HEADER, QueueKind};
 use warren_model::mutant;
 use warren_session_host::queue_position;
 
@@ -36,9 +37,9 @@ impl SeenPublishes {
     ///
     /// A leader routes in order, so a later message in the queue with an earlier position in the store
     /// repeats another. One exception is a store that was recovered, whose publishes are newer than all. The
-    /// other is a message with a publish id, which the queue itself drops if it has had it.
+    /// other is a client's resend, which has the position of its first attempt.
     fn is_repeat(&self, delivery: Unsettled, order: OrderStamp) -> bool {
-        !order.has_publish_id
+        !order.is_retry
             && queue_position(delivery.position) > self.queue_position
             && order.number <= self.store_position
             && order.published_ms <= self.latest_ms
@@ -46,14 +47,21 @@ impl SeenPublishes {
 
     pub(super) fn record(&mut self, delivery: Unsettled, order: OrderStamp) {
         let position = queue_position(delivery.position);
-        if position > self.queue_position
-            && !order.has_publish_id
-            && !self.is_repeat(delivery, order)
-        {
+        if position > self.queue_position && !order.is_retry && !self.is_repeat(delivery, order) {
             (self.queue_position, self.store_position) = (position, order.number);
             self.latest_ms = self.latest_ms.max(order.published_ms);
         }
     }
+}
+
+/// Returns whether a queue drops the repeats of a message itself. One that it delivers is then new,
+/// because the queue has failed the earlier attempts.
+fn is_deduplicated(kind: QueueKind, message: &Message<'_>) -> bool {
+    let headers = Properties::parse(message.properties)
+        .ok()
+        .and_then(|list| list.headers);
+    kind != QueueKind::Shared
+        && headers.is_some_and(|headers| headers.get(PUBLISH_ID_HEADER).is_some())
 }
 
 impl Connection {
@@ -93,7 +101,9 @@ impl Connection {
             self.subscriptions
                 .matching_since(&message::topic_of(message))
         };
-        (consumer.seen.is_repeat(delivery, order) && !mutant!(RetainedRepeatsSent))
+        let is_repeat =
+            consumer.seen.is_repeat(delivery, order) && !is_deduplicated(consumer.kind, message);
+        (is_repeat && !mutant!(RetainedRepeatsSent))
             || (may_be_early && since().is_some_and(|since| order.number < since))
     }
 }
@@ -101,9 +111,11 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_amqp091::TableBuilder;
+    use warren_model::message::Native;
 
-    /// The time that gives a delivery a publish id.
-    const WITH_ID: u64 = 1;
+    /// The time that marks a delivery as a retry.
+    const RETRIED: u64 = 1;
 
     /// Returns which deliveries are repeats. Each has its positions in the queue and the store, and a time.
     fn repeats<const N: usize>(deliveries: [(u64, u64, u64); N]) -> [bool; N] {
@@ -117,7 +129,7 @@ mod tests {
             let order = OrderStamp {
                 number,
                 published_ms,
-                has_publish_id: published_ms == WITH_ID,
+                is_retry: published_ms == RETRIED,
             };
             let is_repeat = seen.is_repeat(delivery, order);
             seen.record(delivery, order);
@@ -138,9 +150,35 @@ mod tests {
     }
 
     #[test]
-    fn message_with_a_publish_id_is_no_repeat_and_hides_none() {
-        let deliveries = [(1, 6, 10), (2, 4, WITH_ID), (3, 6, 10)];
+    fn retry_is_no_repeat_and_hides_none() {
+        let deliveries = [(1, 6, 10), (2, 4, RETRIED), (3, 6, 10)];
         assert_eq!(repeats(deliveries), [false, false, true]);
+    }
+
+    #[test]
+    fn only_queues_of_sessions_deduplicate_by_the_publish_id() {
+        for (header, kind, expected) in [
+            (PUBLISH_ID_HEADER, QueueKind::Qos1, true),
+            (PUBLISH_ID_HEADER, QueueKind::Shared, false),
+            ("other", QueueKind::Qos1, false),
+        ] {
+            let (mut headers, mut properties) = (TableBuilder::new(), Vec::new());
+            headers.put(header, &1_i64.into());
+            let list = Properties {
+                headers: Some(headers.as_table()),
+                ..Properties::default()
+            };
+            list.encode(&mut properties);
+            let message = Message {
+                exchange: b"",
+                routing_key: b"a",
+                properties: &properties,
+                body: b"",
+                persistent: false,
+                native: Native::NONE,
+            };
+            assert_eq!(is_deduplicated(kind, &message), expected, "{header}");
+        }
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Subscriber {
             order: number.map(|number| OrderStamp {
                 number,
                 published_ms: 0,
-                has_publish_id: false,
+                is_retry: false,
             }),
         };
         assert!(peer.connection.deliver(&delivery, &mut peer.host));

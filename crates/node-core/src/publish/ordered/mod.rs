@@ -107,7 +107,7 @@ impl Publisher {
             publisher.order = Some(OrderStamp {
                 number: write.ticket,
                 published_ms,
-                has_publish_id: false,
+                is_retry: false,
             });
             let writes = publisher.enqueue(&stored, RecordFlags::default(), items, Some(tag));
             publisher.order = None;

@@ -17,6 +17,7 @@ use crate::publish::standalone::{SessionInterrupted, StandalonePublisher};
 use crate::publish::{OutgoingMessage, PublishHandles, PublishTag, Publisher};
 use crate::tasks;
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -114,6 +115,9 @@ impl<O: RouterOwner> RouterTask<O> {
                 self.accept(request);
             } else if let Err(reason) = self.serve(StandalonePublisher::open(&self.handles)).await {
                 tracing::debug!(%reason, "the session that routes retained messages has ended");
+                if !self.results.is_empty() {
+                    self.report();
+                }
                 for sent in std::mem::take(&mut self.sent).into_values().rev() {
                     self.waiting.push_front(sent.copy);
                 }
@@ -144,9 +148,7 @@ impl<O: RouterOwner> RouterTask<O> {
             let waiting = self.waiting.len();
             let obstacle = self.dispatch(&mut session.publisher);
             if !self.results.is_empty() || self.waiting.len() < waiting {
-                let sent_end = self.sent.keys().next_back().map_or(0, |last| last + 1);
-                self.owner
-                    .report(std::mem::take(&mut self.results), sent_end);
+                self.report();
             }
             if self.sent.is_empty() {
                 self.drains.clear();
@@ -157,7 +159,8 @@ impl<O: RouterOwner> RouterTask<O> {
             if !self.waiting.is_empty() {
                 session.publisher.flush();
                 if !session.publisher.has_room() {
-                    session.publisher.expire_blocking_batches()?;
+                    let expired = session.publisher.expire_blocking_batches();
+                    expired.inspect_err(|_| self.collect(&mut session.publisher))?;
                 }
             }
             let must_retry = !self.waiting.is_empty() && session.publisher.has_room();
@@ -181,6 +184,12 @@ impl<O: RouterOwner> RouterTask<O> {
             }
         }
         Ok(())
+    }
+
+    fn report(&mut self) {
+        let sent_end = self.sent.keys().next_back().map_or(0, |last| last + 1);
+        let results = std::mem::take(&mut self.results);
+        self.owner.report(results, sent_end);
     }
 
     /// Sends the waiting publishes, as far as the lease, the owner and the window allow.
@@ -242,7 +251,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 table.queue_by_id(queue).is_some()
             };
             sent.outcomes_left -= 1;
-            let had_failed = sent.failure.is_some();
+            let kind_before = sent.failure.as_ref().map(discriminant);
             sent.failure = match outcome {
                 ItemOutcome::Refused(queue) if exists(queue) => {
                     sent.failure.or(Some(RoutingFailure::Refused(queue)))
@@ -257,7 +266,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 | ItemOutcome::Unreachable(_)
                 | ItemOutcome::ReplyDropped => sent.failure,
             };
-            if sent.outcomes_left == 0 || (sent.failure.is_some() && !had_failed) {
+            if sent.outcomes_left == 0 || sent.failure.as_ref().map(discriminant) != kind_before {
                 self.results.push(sent.result());
             }
             if sent.outcomes_left == 0 {

@@ -50,7 +50,7 @@ fn send(
         let stamp = OrderStamp {
             number,
             published_ms: 0,
-            has_publish_id: false,
+            is_retry: false,
         };
         stamp.write(RecordMetadata::default(), &mut record, 0);
     }
@@ -136,7 +136,7 @@ fn publisher_waits_only_for_its_own_tickets_and_learns_their_failures() {
 #[test]
 fn early_failure_outlasts_a_successful_repeat() {
     let mut rig = store(10, 1 << 20);
-    retain(&mut rig, 1, ("a", 1), Qos::AtLeastOnce);
+    retain(&mut rig, 1, ("a", 1), Qos::ExactlyOnce);
     let failure = RoutingFailure::Unreachable(QUEUE);
     let early = RoutedPublish {
         failure: Some(failure),
@@ -207,7 +207,7 @@ fn resend_of_an_unfinished_publish_is_routed_with_the_first_stamp() {
     let first = OrderStamp {
         number: copies(&mut rig)[0].position,
         published_ms: rig.now.wall_ms - 1,
-        has_publish_id: true,
+        is_retry: true,
     };
     retain(&mut rig, 2, ("a", 1), Qos::ExactlyOnce);
     rig.advance(1);

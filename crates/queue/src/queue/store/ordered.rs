@@ -178,7 +178,7 @@ impl Queue {
         Some(OrderStamp {
             number: first.unwrap_or(position),
             published_ms: first_ms.unwrap_or(stamp.published_ms),
-            has_publish_id: publish_key_of(record).is_some(),
+            is_retry: first.is_some(),
         })
     }
 
