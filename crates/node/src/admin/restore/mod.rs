@@ -35,8 +35,9 @@ use warren_backup::{Frame, QueueInfo, QueueKind};
 use warren_memory::Pool;
 use warren_model::command::{QueueLocation, VhostLimit};
 use warren_model::mqtt::Store;
-use warren_model::{QueueId, QueueRef};
+use warren_model::{Command, QueueId, QueueRef};
 use warren_node_core::cluster::clock::backups::shift_times;
+use warren_node_core::proposals::COMMAND_TIMEOUT;
 use warren_node_core::publish::{PublishHandles, stores};
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
@@ -182,9 +183,18 @@ impl Restore {
             .iter()
             .filter(|info| info.kind == QueueKind::Retained)
         {
-            let created = stores::create(cluster, &info.vhost, Store::Retained).await;
+            let (vhost, store) = (&info.vhost, Store::Retained);
+            let is_known = if stores::find(cluster, vhost, store).is_some() {
+                // An interrupted restore may have created it, and other nodes may not have it yet.
+                let barrier = cluster
+                    .metadata()
+                    .propose(Command::Barrier, COMMAND_TIMEOUT);
+                barrier.await.is_ok()
+            } else {
+                stores::create(cluster, vhost, store).await.is_ok()
+            };
             // Without its virtual host, the store is reported as missing.
-            if created.is_err() && cluster.metadata().table().read().vhost_exists(&info.vhost) {
+            if !is_known && cluster.metadata().table().read().vhost_exists(vhost) {
                 return Err(RestoreError::Unavailable(describe(info)));
             }
         }
