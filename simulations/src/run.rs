@@ -293,8 +293,7 @@ impl<'a> Run<'a> {
             if leaders_restored_at.is_none() && self.is_periodic_check_due() {
                 let mismatch = self.leader_mismatch();
                 let now = self.sim.elapsed();
-                // A node holds its disk alarm for some seconds, and asks for no shard meanwhile.
-                if now < healed + leader_timeout && has_disk_alarm(&self.oracle.running()) {
+                if now < healed + leader_timeout && is_any_held_down(&self.oracle.running()) {
                     leader_deadline = now + leader_timeout;
                 }
                 match mismatch {
@@ -624,6 +623,9 @@ fn is_any_lossy(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
     running.iter().any(|(_, node)| node.health().is_lossy())
 }
 
-fn has_disk_alarm(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
-    running.iter().any(|(_, node)| node.alarms().low().disk)
+/// Returns whether a node asks for no shard yet. It holds a disk alarm for some seconds, and a fault
+/// that has recurred for up to 16 s.
+fn is_any_held_down(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
+    let mut nodes = running.iter().map(|(_, node)| node);
+    nodes.any(|node| node.alarms().low().disk || node.health().stance().is_recovering())
 }

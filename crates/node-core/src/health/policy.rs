@@ -95,6 +95,13 @@ impl Stance {
         self.find(|reactions| !reactions.may_ask).is_none()
     }
 
+    /// Returns whether a fault has ended, but still keeps the node from asking for its shards.
+    pub fn is_recovering(&self) -> bool {
+        self.0
+            .iter()
+            .any(|fault| matches!(fault, Fault::Recovering))
+    }
+
     /// Returns a fault that fails the node's health check.
     pub fn unhealthy(&self) -> Option<&Fault> {
         self.find(|reactions| reactions.readiness >= Readiness::Unhealthy)
