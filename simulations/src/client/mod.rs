@@ -117,6 +117,7 @@ pub struct Client {
     get_response: Option<WireDelivery>,
     heartbeat: Duration,
     last_write: Instant,
+    connected_at: Duration,
     /// Whether the client has ever been idle long enough for a heartbeat timeout; see
     /// [`Client::is_missing_heartbeats`].
     missed_heartbeats: bool,
@@ -228,6 +229,7 @@ impl Client {
         let publisher = oracle.new_publisher();
         oracle.state().holds.opened(publisher, node);
         Self {
+            connected_at: oracle.now(),
             oracle,
             host,
             node,
@@ -502,7 +504,7 @@ impl Client {
         match timeout_at(until, self.stream.write_all(bytes)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(ClientError::Lost(error.to_string())),
-            Err(_) => Err(ClientError::TimedOut),
+            Err(_) => Err(write_timeout(&self.oracle, self.node, self.connected_at)),
         }
     }
 
@@ -575,6 +577,15 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.report_ended();
+    }
+}
+
+/// Returns the error of a write that has timed out. turmoil never wakes a writer whose peer process has
+/// ended, where TCP would reset the connection, so that is not the node's fault.
+fn write_timeout(oracle: &Oracle, node: usize, connected_at: Duration) -> ClientError {
+    match oracle.has_restarted_since(node, connected_at) {
+        true => ClientError::Disconnected,
+        false => ClientError::TimedOut,
     }
 }
 

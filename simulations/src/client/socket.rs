@@ -79,7 +79,8 @@ impl Socket {
         let text = format_args!("sends to {}: {shown:?}", self.server());
         self.oracle.trace(&self.host, text);
         let written = timeout(OPERATION_TIMEOUT, self.stream.write_all(bytes)).await;
-        written.map_err(|_| ClientError::TimedOut)?.map_err(lost)
+        let timed_out = |_| super::write_timeout(&self.oracle, self.node, self.opened_at);
+        written.map_err(timed_out)?.map_err(lost)
     }
 
     /// Returns the next unit of the input, or `None` if none arrives in time.

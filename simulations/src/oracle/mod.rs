@@ -131,6 +131,7 @@ pub enum Phase {
 struct ObservedNode {
     node: Option<Arc<Node>>,
     starts: u64,
+    started_at: Duration,
     /// When the process last started, exited, was paused or was resumed.
     changed_at: Duration,
     /// The end of the latest fault that affects the node or one of its links.

@@ -67,7 +67,7 @@ impl Oracle {
         state.deletions.stops.record_start(node);
         let seen = &mut state.nodes[node];
         seen.starts += 1;
-        seen.changed_at = now;
+        (seen.started_at, seen.changed_at) = (now, now);
         seen.starts
     }
 
@@ -79,6 +79,7 @@ impl Oracle {
         *seen = ObservedNode {
             node: Some(node),
             starts: seen.starts,
+            started_at: seen.started_at,
             is_table_damaged: seen.is_table_damaged,
             changed_at: now,
             unopposed_at: now,
@@ -149,6 +150,11 @@ impl Oracle {
         let state = self.state();
         let seen = &state.nodes[node];
         seen.node.is_some() && !seen.paused && seen.changed_at < since
+    }
+
+    /// Returns whether a node has begun a new process after `since`.
+    pub(crate) fn has_restarted_since(&self, node: usize, since: Duration) -> bool {
+        self.state().nodes[node].started_at > since
     }
 
     /// Returns the running nodes with their indexes.
