@@ -1,6 +1,6 @@
 //! Recognizes the [ordered publishes](warren_session_host::Publishing::publish_in_order) that would take a topic
 //! back to an older value. The subscriber has had each of them, or it was published before the SUBACK, or
-//! the subscriber's queue has failed it. A publisher above QoS 0 is then told so, unless a second failure
+//! the subscriber's queue has failed it. A publisher above QoS 0 then gets an error, unless a second failure
 //! interrupts the routing before the store has logged the first.
 
 use super::Connection;

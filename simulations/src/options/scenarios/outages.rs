@@ -49,11 +49,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: broken_link,
     },
     Scenario {
-        name: "mended-link",
+        name: "restored-link",
         description: "a link works again while its nodes still hand over their shards, on slow disks",
         reaches: &[Subject::Case(Case::LinkHandover)],
         seconds: 16,
-        script: mended_link,
+        script: restored_link,
     },
     Scenario {
         name: "lagging-node",
@@ -196,7 +196,7 @@ fn broken_link(options: &mut Options) {
 }
 
 /// Slow disks make each handover long, so most shards are left when the link returns.
-fn mended_link(options: &mut Options) {
+fn restored_link(options: &mut Options) {
     (options.nodes, options.shards) = (3, 24);
     publish_and_consume(options, 1, 1);
     add_fault_of(options, FaultKind::SlowDisks, 0, 5..15);
